@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import math
-import os
 import time
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -44,7 +43,7 @@ from farmd.findings.finding import Finding
 from farmd.mirror.datapath.covers import copy_path
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.local.disk import is_image_full, why_unwritable
+from farmd.mirror.node.local.disk import is_image_full, names_errno, why_unwritable
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
@@ -297,7 +296,7 @@ def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
 
 def _failed_resync(agent: Agent) -> Finding | None:
     error = agent.secondary.own_error
-    if not any(os.strerror(code) in error for code in _DISK_ERRORS) or not _peer_may_serve(agent):
+    if not names_errno(error, *_DISK_ERRORS) or not _peer_may_serve(agent):
         return None
     return RESYNC_FAILED_ON_DISK(cause=error)
 

@@ -14,7 +14,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.errors import ConfigError, FarmError, reason_and_file
 from farmd.base.phrases import listed
 from farmd.config.mirror.reader import MirrorConfig, as_data, load
 from farmd.findings.catalogue.agent import ARBITER_NOT_CHANGED
@@ -59,7 +59,8 @@ class AddressWatch:
         try:
             new = await asyncio.to_thread(load, self._folder)
         except (OSError, FarmError) as error:
-            agent.failover.file_trouble = f"{_WRONG_FILE}: {reason_and_file(error).splitlines()[0].rstrip('.')}"
+            cause = str(error.problems[0]) if isinstance(error, ConfigError) else reason_and_file(error)
+            agent.failover.file_trouble = f"{_WRONG_FILE}: {cause.rstrip('.')}"
         else:
             with contextlib.suppress(OSError, FarmError):
                 await self._follow_addresses(new)

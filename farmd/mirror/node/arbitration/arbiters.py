@@ -18,7 +18,7 @@ from farmd.config.mirror.reader import MirrorConfig, address, voter_places
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.connection.keys import WITNESS, Keys
-from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.node.local.disk import NO_ROOM
 from farmd.mirror.protocol.arbiter import (
     Claim,
     ForeignRegister,
@@ -101,7 +101,7 @@ class OperatorArbiter:
             write_slots(self._path, encode_register(self._mirror, register))
         except OSError as error:
             self._unwritten = before
-            step = "Make room on its file system" if says_no_room(reason(error)) else "See `dmesg`, and repair its disk"
+            step = "Make room on its file system" if error.errno in NO_ROOM else "See `dmesg`, and repair its disk"
             raise REGISTER_FILE_UNWRITABLE.error(path=self._path, cause=reason(error), remedy=step) from error
         self._unwritten = None
 

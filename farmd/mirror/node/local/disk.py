@@ -31,6 +31,8 @@ The primary's agent keeps its own memos in this folder, too.
 The two files are `untrusted` and `before` (see `copy_state`). A hostile receiver can put anything there.
 So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
+NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+"""The error numbers of a full disk."""
 _NO_ROOM_BYTES = 64 << 20
 """With less free space a disk counts as full. For a small disk the limit is 3 %: ext4 keeps 2 % for itself."""
 _NO_INODES = 100
@@ -208,9 +210,12 @@ def log_in_a_thread(form: str, *values: object) -> None:
     asyncio.get_running_loop().run_in_executor(None, lambda: logging.getLogger(__name__).warning(form, *values))
 
 
-def says_no_room(error: str) -> bool:
-    """Whether this error is that of a full disk. The receiving process reports its errors only as texts."""
-    return any(os.strerror(code) in error for code in (errno.ENOSPC, errno.EDQUOT))
+def names_errno(failure: str, *numbers: int) -> bool:
+    """Whether the failure of a pass or resync has the C library's name for one of these error numbers.
+
+    The receiving process and the peer report such a failure without its number.
+    """
+    return any(os.strerror(number) in failure for number in numbers)
 
 
 def _has_no_room(place: Path) -> bool:

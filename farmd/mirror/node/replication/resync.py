@@ -32,7 +32,7 @@ from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.beneath import DISK_ERRORS
-from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, Options, PassMode, PassProgress, Reads
@@ -174,7 +174,7 @@ class Resync:
         try:
             await self._make_equal(primary, epoch)
         except FarmError as error:
-            self.failures_for_room = self.failures_for_room + 1 if says_no_room(str(error)) else 0
+            self.failures_for_room = self.failures_for_room + 1 if names_errno(str(error), *NO_ROOM) else 0
             raise
         self.forget_failures()
         self._last_pass_s = self.config.freeze_s

@@ -44,7 +44,7 @@ from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
 from farmd.mirror.node.local.child import ChildProcess
-from farmd.mirror.node.local.disk import says_no_room
+from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal, as_memory_file
 from farmd.mirror.node.local.snapshot import CopySnapshot
@@ -307,7 +307,7 @@ class SecondarySide:
     def _distrust_if_failed(self, answer: Message) -> None:
         """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
         self.own_error = _own_error(answer)
-        if os.strerror(errno.EIO) in self.own_error:
+        if names_errno(self.own_error, errno.EIO):
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 
@@ -328,14 +328,10 @@ class SecondarySide:
             folder = self._receiver_folder  # The confined child knows this folder only by its descriptor.
             answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
             _log.warning("a pass or resync ended early: %s", answer["error"])
-            self._make_room_if_full(_own_error(answer))
+            if names_errno(_own_error(answer), *NO_ROOM):
+                self._snapshot.make_room()
         self._say(answer)
         return answer
-
-    def _make_room_if_full(self, error: str) -> None:
-        """Remove the snapshot if `error` says that the disk is full."""
-        if says_no_room(error):
-            self._snapshot.make_room()
 
     def _fail_outcomes(self, cause: str) -> None:
         for outcome in self._outcomes.values():
@@ -389,7 +385,8 @@ class SecondarySide:
             case "ended" | "gone" if child is self._child:
                 self._fail_outcomes("the receiving process ended")
                 why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
-                self._make_room_if_full(why)
+                if event.get("code") in NO_ROOM:
+                    self._snapshot.make_room()
                 # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
                 wait_s = self._config.peer_timeout_s if event["type"] == "ended" else 0.0
                 asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
