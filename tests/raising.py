@@ -25,3 +25,19 @@ def assert_kind(error, kind, /, **values):
     expected = kind(**values).values
     found = {name: error.values[name] for name in expected if name in error.values}
     assert found == expected, f"expected {expected}, got {dict(error.values)}"
+
+
+@contextmanager
+def raises_variant(kind, /, **values):
+    """As `raises_kind`, but no other variant of the code passes."""
+    __tracebackhide__ = True
+    with pytest.raises(FarmError) as caught:
+        yield caught
+    assert_variant(caught.value, kind, **values)
+
+
+def assert_variant(error, kind, /, **values):
+    """As `assert_kind`, but no other variant of the code passes."""
+    __tracebackhide__ = True
+    assert_kind(error, kind, **values)
+    assert str(error) == str(kind.error(**error.values)), f"another variant of {kind.code}: {error}"

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
@@ -20,11 +21,13 @@ import pytest
 
 from farmd.base.errors import BadRequest, PeerError
 from farmd.config.store_url import check_place
+from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.registers import objects, web
 from farmd.registers.files import FolderStore
 from farmd.registers.objects import sign
 from farmd.registers.opening import RenewingStore, open_store
 from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, read_credentials
+from tests.raising import raises_variant
 from tests.released.folder_store import PreviousFolderStore, add_one_by_one
 
 
@@ -95,6 +98,14 @@ def emulator() -> Iterator[str]:
         thread.join()
 
 
+@contextlib.contextmanager
+def _no_answer(cause: str) -> Iterator[None]:
+    """The store counts as silent, and the error repeats what it or the system has said."""
+    with raises_variant(STORE_SILENT) as caught:
+        yield
+    assert cause in caught.value.values["cause"]
+
+
 @pytest.fixture(params=["file", "http", "etcd"])
 def store(request: pytest.FixtureRequest, emulator: str, tmp_path: Path) -> RegisterStore:
     places = {"file": f"file:{tmp_path}", "http": f"http://{emulator}/bucket/farm", "etcd": f"etcd://{emulator}"}
@@ -146,7 +157,7 @@ def test_a_store_that_ignores_a_condition_fails_its_trial(
 
 def test_a_missing_bucket_is_no_empty_register(emulator: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Emulator, "do_GET", lambda self: self._say(404, b"<Error><Code>NoSuchBucket</Code></Error>"))
-    with pytest.raises(PeerError, match="status 404, NoSuchBucket"):
+    with _no_answer("status 404, NoSuchBucket"):
         open_store(f"http://{emulator}/bucket", {}).read("one")
 
 
@@ -157,7 +168,7 @@ def test_a_register_can_be_changed_while_the_first_member_of_etcd_is_down(emulat
 
 @pytest.mark.parametrize("place", ["http://127.0.0.1:9/bucket", "etcd://127.0.0.1:9", "file:/nowhere/at/all"])
 def test_a_store_that_is_away_says_so(place: str) -> None:
-    with pytest.raises(PeerError, match="does not answer"):
+    with raises_variant(STORE_SILENT):
         open_store(place, {}).read("one")
 
 
@@ -185,7 +196,7 @@ def test_credentials_are_read_from_a_file(tmp_path: Path) -> None:
     file.write_text("# ours\nid: farm\nsecret: a:b\n")
     assert read_credentials(file) == {"id": "farm", "secret": "a:b"}
     file.write_text("nonsense\n")
-    with pytest.raises(BadRequest, match="key:1"):
+    with raises_variant(CREDENTIALS_MALFORMED, path=file, line=1):
         read_credentials(file)
 
 
@@ -255,9 +266,9 @@ def test_a_proxy_that_answers_for_a_store_is_no_answer(
         monkeypatch.setattr(Emulator, method, proxy)
     store = open_store(place.format(emulator), {})
 
-    with pytest.raises(PeerError, match=f"status {status}"):
+    with _no_answer(f"status {status}"):
         store.read("one")
-    with pytest.raises(PeerError, match=f"status {status}"):
+    with _no_answer(f"status {status}"):
         store.swap("one", StoredValue(b"1", "1"), b"2")
 
 
@@ -342,7 +353,7 @@ def test_temporary_credentials_are_signed_and_renewed(
     monkeypatch.setattr(Emulator, "do_GET", expiring)
     (tmp_path / "third-vote.key").write_text(f"region: auto\ninclude: {tmp_path}/session\n")
     store = RenewingStore(f"http://{emulator}/bucket", tmp_path / "third-vote.key")
-    with pytest.raises(PeerError, match="session: No such file"):
+    with _no_answer("session: No such file"):
         store.read("none")
 
     for token in ("first", "second"):
@@ -350,5 +361,5 @@ def test_temporary_credentials_are_signed_and_renewed(
         (tmp_path / "session").write_text(f"id: me\nsecret: s\ntoken: {token}\n")
         assert store.read("none") == StoredValue()
     valid.clear()
-    with pytest.raises(PeerError, match="ExpiredToken"):
+    with _no_answer("ExpiredToken"):
         store.read("none")

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import re
 import subprocess
 import sys
 import threading
@@ -21,7 +22,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused, TimedOut
+from farmd.base.errors import Refused, TimedOut
 from farmd.base.net.rpc import Line
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import voter_set_text
@@ -29,6 +30,7 @@ from farmd.daemon.mirrors import registers
 from farmd.daemon.mirrors.registers import Registers
 from farmd.daemon.runtime import engine as supervisor
 from farmd.findings.catalogue.members import QUORUM_IS_THERE
+from farmd.findings.catalogue.registers import NO_MAJORITY_ANSWERS
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.connection.keys import WITNESS, Keys, make
 from farmd.model.nodes import BootId, NodeId
@@ -40,6 +42,7 @@ from farmd.registers.server import RegisterServer
 from farmd.registers.store import StoredValue
 from farmd.registers.voter_disk import VOTER_SET_FILE, VoterDisk
 from farmd.registers.voters import Places, VoterConnections, VotersStore, random_bits
+from tests.raising import raises_variant
 from tests.unit.config.test_module_pair import PAIR, farm
 
 NAME = "5f" * 16
@@ -118,7 +121,7 @@ def test_a_majority_keeps_what_was_written_and_less_says_so(folder: Path) -> Non
             assert await asyncio.to_thread(store.read, NAME) == first
             assert await asyncio.to_thread(store.swap, NAME, first, b"third") is not None
         async with _asking(folder, NodeId(3)) as (voters, _):
-            with pytest.raises(PeerError, match="no majority answers"):
+            with raises_variant(NO_MAJORITY_ANSWERS):
                 await voters.carry_out(Change(NAME, None, b"", random_bits), within_s=0.3)
 
     asyncio.run(life())
@@ -198,10 +201,11 @@ def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
     async def life() -> None:
         _disk(folder, NodeId(1)).forget(frozenset({ALL}))
         async with _asking(folder, NodeId(1), NodeId(2)) as (voters, _):
-            with pytest.raises(PeerError, match=r"answers, but is new and does not count yet; \S+: answers;"):
+            with raises_variant(NO_MAJORITY_ANSWERS) as caught:
                 await voters.carry_out(Change(NAME, None, b"", random_bits))
+        assert re.search(r"answers, but is new and does not count yet; \S+: answers;", caught.value.values["cause"])
         part = _daemon_part(folder, {})
-        assert ["cannot vote on a mirror's primary" in one["text"] for one in (await part.show()).problems] == [True]
+        assert [one["code"] for one in (await part.show()).problems] == ["voter-is-new"]
         _disk(folder, NodeId(1)).forget(frozenset())
         assert (await part.show()).problems == []
 

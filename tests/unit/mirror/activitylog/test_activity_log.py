@@ -16,7 +16,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.base.errors import KernelError
+from farmd.findings.catalogue.agent import UNMOUNTED_IN_CHECKPOINT
+from farmd.findings.catalogue.replica import ACTIVITY_LOG_SILENT
 from farmd.mirror.activitylog import journal, log_manager
 from farmd.mirror.activitylog.activitylog import ActivityLog, Batch, Bounds
 from farmd.mirror.activitylog.extents import (
@@ -33,6 +34,7 @@ from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, JournalDamaged
 from farmd.mirror.activitylog.journal_file import HALF_BYTES, JournalFile, clear, load
 from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
+from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))
 FOLDERS = [b"folder-%d" % number for number in range(2)]
@@ -415,7 +417,7 @@ def test_a_failback_that_gave_up_waiting_takes_nothing_out_of_the_log(
         cast(MirrorFileSystem, path), tmp_path / "journal", MIRROR, print, pytest.fail, print
     )
     path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"))
-    with pytest.raises(KernelError, match="does not answer"):
+    with raises_variant(ACTIVITY_LOG_SILENT):
         keeper.take()
 
     monkeypatch.undo()
@@ -461,7 +463,7 @@ def test_nobody_waits_for_a_log_whose_disk_has_failed(tmp_path: Path, monkeypatc
         path.report(EventKind.DATA, length=4096, handle=pack(1, b"file"), waits=True)
         assert failed.wait(30)
         began_s = time.monotonic()
-        with pytest.raises(KernelError, match="does not answer"):
+        with raises_variant(ACTIVITY_LOG_SILENT):
             keeper.take()
         assert time.monotonic() - began_s < 10
     keeper.close()
@@ -495,5 +497,5 @@ def test_a_log_that_is_closed_does_not_say_that_the_peer_was_lost(tmp_path: Path
     clear(file := tmp_path / "journal", MIRROR)
     keeper = log_manager.LogManager(cast(MirrorFileSystem, path), file, MIRROR, print, pytest.fail, print)
     keeper.close()
-    with pytest.raises(KernelError, match="unmounted meanwhile"):
+    with raises_variant(UNMOUNTED_IN_CHECKPOINT):
         keeper.await_tally(lambda: True)

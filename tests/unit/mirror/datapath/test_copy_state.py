@@ -15,15 +15,16 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base import libc
-from farmd.base.errors import Refused
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE
+from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.mirror.datapath.beneath import open_below, open_regular
 from farmd.mirror.datapath.copy_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
 from farmd.model.nodes import NodeId
+from tests.raising import raises_variant
 
 _HALF_SYNCED = encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0)
 _BLANK = encode_slot(MirrorRecord(bytes(16), NodeId(1)), 0)
@@ -60,7 +61,7 @@ def test_a_removal_sees_the_record_and_the_flags(sandbox: Executor, tmp_path: Pa
     flag.path.parent.mkdir()
     flag.reserve()
 
-    with pytest.raises(Refused, match="half-synced"):
+    with raises_variant(REMOVAL_LEAVES_MIXTURE):
         warnings(force=False)
     assert warnings(force=True).count("Warning") == 1
     flag.set()

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import FarmError, Refused
+from farmd.findings.catalogue.directories import IDENTITIES_UNREADABLE, REPLICA_DIRECTORY_REPLACED
 from farmd.mirror.datapath.directory_identity import FILE, check, identity
+from tests.raising import raises_variant
 
 
 @pytest.fixture
@@ -50,7 +51,7 @@ def test_one_made_anew_is_refused_until_the_node_is_a_new_one(folder: Path) -> N
     (folder.parent / "data").rename(folder.parent / "kept")
     (folder.parent / "data").mkdir()
     for _ in range(2):
-        with pytest.raises(Refused, match=r"not the directory that this node's copy was in.*\n?.*--id"):
+        with raises_variant(REPLICA_DIRECTORY_REPLACED):
             start(folder, holds_copy=True)
     start(folder, holds_copy=False)
     start(folder, holds_copy=True)
@@ -64,7 +65,7 @@ def test_one_at_the_same_inode_is_told_by_its_birth(folder: Path) -> None:
     start(folder, holds_copy=False)
     text = (folder / FILE).read_text()
     (folder / FILE).write_text(text.replace(str(seen.born_ns), str(seen.born_ns - 1)))
-    with pytest.raises(Refused, match="made"):
+    with raises_variant(REPLICA_DIRECTORY_REPLACED):
         start(folder, holds_copy=True)
 
 
@@ -76,5 +77,5 @@ def test_a_node_that_remembers_nothing_yet_begins_to(folder: Path) -> None:
 
 def test_what_cannot_be_read_is_said(folder: Path) -> None:
     (folder / FILE).write_text("[[1]]")
-    with pytest.raises(FarmError, match="cannot be read"):
+    with raises_variant(IDENTITIES_UNREADABLE, path=folder / FILE):
         start(folder, holds_copy=True)

@@ -21,13 +21,22 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
-from farmd.base.errors import FarmError, KernelError, PeerError, Refused, TimedOut
+from farmd.base.errors import FarmError, KernelError, PeerError, Refused
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
-from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_NOT_CHANGED
-from farmd.findings.catalogue.resync import SourceUnreadable
+from farmd.findings.catalogue.agent import (
+    ARBITER_FAILED,
+    ARBITER_NOT_CHANGED,
+    COMPARISON_RUNNING,
+    PREPARATION_TIMED_OUT,
+    RESYNC_TIMED_OUT,
+    SEARCH_TIMED_OUT,
+    STILL_PACKING,
+)
+from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG, SNAPSHOT_GONE
+from farmd.findings.catalogue.resync import SOURCE_UNREADABLE
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -76,6 +85,7 @@ from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
 from farmd.model.nodes import NodeId
+from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))
 CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
@@ -201,9 +211,8 @@ def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
             asked = asyncio.create_task(child.do("stats"))
             await asyncio.sleep(0)
             await child.end()
-            with pytest.raises(KernelError, match="stats failed: its process ended") as refused:
+            with raises_variant(DATA_PATH_FAILED, verb="stats", cause="its process ended", remedy=SEE_LOG):
                 await asyncio.wait_for(asked, 10)
-            assert refused.value.next_step == "See `journalctl -u 'farm-mirror@*'`"
 
     asyncio.run(check())
 
@@ -221,7 +230,7 @@ def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.
             asked = asyncio.create_task(child.do("stats"))
             await asyncio.sleep(0)
             theirs.sendall(said + b"\n")
-            with pytest.raises(KernelError, match="its process ended"):
+            with raises_variant(DATA_PATH_FAILED, cause="its process ended"):
                 await asyncio.wait_for(asked, 10)
             assert heard == ["gone"]
             assert "the mirror's child process" in caplog.text
@@ -300,7 +309,7 @@ def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
     async def check() -> None:
         child = await ChildProcess.start()
         try:
-            with pytest.raises(KernelError, match="nothing is mounted"):
+            with raises_variant(DATA_PATH_FAILED, verb="thaw", cause=repr(ValueError("nothing is mounted"))):
                 await child.do("thaw")
             loaded = await asyncio.to_thread(Path(f"/proc/{child.pid}/maps").read_text)
         finally:
@@ -484,13 +493,13 @@ def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(t
 def test_everything_is_compared_after_a_restore_that_fails_half_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=FarmError("/srv/db", "no room", "Fix that")))
+    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=SNAPSHOT_GONE.error(cause="no room")))
 
     async def check() -> None:
         agent = _agent(tmp_path)
         (tmp_path / RECEIVER_FOLDER).mkdir()
         agent.journal.clear()
-        with pytest.raises(FarmError, match="no room"):
+        with raises_variant(SNAPSHOT_GONE):
             await agent.restore_snapshot()
         assert journal_file.load(agent.journal.path, MIRROR).everything
 
@@ -503,7 +512,7 @@ def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
     async def check() -> None:
         agent = _agent(tmp_path)
         agent.resync.running = resync = RunningWork("resync")
-        with pytest.raises(Refused, match="a resync is running"):
+        with raises_variant(COMPARISON_RUNNING, running="resync"):
             await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
         assert agent.resync.running is resync
 
@@ -714,8 +723,9 @@ def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
     async def story() -> None:
         resync = _agent(tmp_path).resync
         monkeypatch.setattr(resync, "run_pass", AsyncMock(return_value=_UNREADABLE))
-        with pytest.raises(SourceUnreadable, match=r"table.*copy them from there.*mirror resync \w+` and `switchover`"):
+        with raises_variant(SOURCE_UNREADABLE, mirror=CONFIG.name) as caught:
             await resync.run(AsyncMock(), 1)
+        assert Path(caught.value.values["path"]).name == "table"
 
     asyncio.run(story())
 
@@ -753,15 +763,15 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
         monkeypatch.setattr(resync, "run_pass", run_pass)
         monkeypatch.setattr(resync, "attach_stream", AsyncMock())
         for _ in range(2):  # The next resync begins with the short limit again.
-            for limit in ("0.05", "0.1"):
-                with pytest.raises(FarmError, match=f"longer than {limit} s"):
+            for limit in (0.05, 0.1):
+                with raises_variant(RESYNC_TIMED_OUT, within_s=limit):
                     await resync.run(AsyncMock(), 1)
             thawed_s = time.monotonic()
             await resync.run(AsyncMock(), 1)
             assert time.monotonic() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
         monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
-        for limit in ("0.1", "0.2", "0.4", "0.4"):
-            with pytest.raises(FarmError, match=f"may then freeze changes for {limit} s"):
+        for limit in (0.1, 0.2, 0.4, 0.4):
+            with raises_variant(RESYNC_TIMED_OUT, next_s=limit):
                 await resync._last_pass(AsyncMock(), MagicMock(), 1)
 
     asyncio.run(story())
@@ -817,7 +827,7 @@ def test_a_spare_child_that_failed_to_start_is_replaced(monkeypatch: pytest.Monk
         spare = SpareChild()
         spare.prepare()
         assert await spare.take() is child
-        with pytest.raises(KernelError, match="it cannot be started"):
+        with raises_variant(DATA_PATH_NOT_STARTED):
             await spare.take()
         await spare.end()
 
@@ -896,7 +906,7 @@ def test_status_says_that_files_are_copied_into_the_image(tmp_path: Path, monkey
 
     async def run() -> None:
         calls = AgentCalls(_agent(tmp_path))
-        with patch("farmd.mirror.node.calls._PACK_S", 0), pytest.raises(FarmError, match="still being copied"):
+        with patch("farmd.mirror.node.calls._PACK_S", 0), raises_variant(STILL_PACKING):
             await calls._pack()
         assert "being copied into the image" in (await calls.answer("status", {}))["data"]["why"]
         may_end.set()
@@ -932,7 +942,7 @@ def test_only_an_automatic_order_begins_after_its_callers_time(
 
     async def run() -> None:
         calls = AgentCalls(_agent(tmp_path))
-        with pytest.raises(TimedOut, match="not begun" if verb == "promote" else "search for programs.*--force"):
+        with raises_variant(PREPARATION_TIMED_OUT if verb == "promote" else SEARCH_TIMED_OUT):
             await calls.answer("order", {"verb": verb, "body": {}})
         assert order.call_count == 0
         await calls.answer("order", {"verb": "promote", "body": {"by_itself": True}})

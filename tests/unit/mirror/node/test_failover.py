@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.mirror.reader import MODULE_KEYS, Directory, MirrorConfig
-from farmd.findings.catalogue.agent import PRIMARY_NEEDS_THIS_NODE
+from farmd.findings.catalogue.agent import PEER_LACKS_ARBITER, PRIMARY_NEEDS_THIS_NODE
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
 from farmd.mirror.node.monitors.no_primary import PrimaryWatch
 from farmd.mirror.protocol.arbiter import Register
@@ -20,6 +20,7 @@ from farmd.mirror.protocol.events import PeerSaid
 from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
+from tests.raising import raises_variant
 
 CONFIG = MirrorConfig("db", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800", "file:/a/db")
 NOW = Generation(3, 33)
@@ -75,8 +76,9 @@ def test_an_arbiter_that_hangs_is_trouble_and_is_not_asked_twice(monkeypatch: py
         one, two = _pair()
         two.arbiter.read.side_effect = asyncio.Event().wait
         for _ in range(2):
-            with pytest.raises(Refused, match="node 2 gets no answer"):
+            with raises_variant(PEER_LACKS_ARBITER) as caught:
                 await one.failover.refuse_swap()
+            assert caught.value.values["cause"].startswith("node 2 gets no answer")
         assert two.arbiter.read.call_count == 1
 
     asyncio.run(story())

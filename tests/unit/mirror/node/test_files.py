@@ -23,20 +23,33 @@ from unittest.mock import MagicMock, patch
 
 import pytest
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError, Refused
+from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import opened
 from farmd.base.net.tls import unchecked
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, check, load, save
 from farmd.daemon.mirrors.registers import keys_of
+from farmd.findings.catalogue.agent import (
+    KEYS_OF_ANOTHER_NODE,
+    MIRROR_CERTIFICATE_UNSIGNED,
+    MIRROR_KEY_FILE_UNUSABLE,
+    MIRROR_KEY_MISMATCH,
+    PEER_NOT_REACHED,
+    REGISTER_UNREADABLE,
+)
+from farmd.findings.catalogue.directories import MIRROR_STILL_RUNS, MIRROR_WAS_REMOVED
+from farmd.findings.catalogue.mirror_settings import MIRROR_EXISTS, MIRROR_PORT_HELD
+from farmd.findings.catalogue.registers import WITNESS_HAS_OTHER_KEYS
+from farmd.findings.catalogue.replica import RECORD_DAMAGED
+from farmd.findings.catalogue.tools import FOLDER_EXISTS
 from farmd.mirror.connection.keys import WITNESS, Keys, make, make_from_farm, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node.arbitration.arbiters import OperatorArbiter, StoreArbiter
 from farmd.mirror.node.local import disk
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer, encode_register
+from farmd.mirror.protocol.arbiter import Claim, ClaimReason, ForeignRegister, Register, RegisterAnswer, encode_register
 from farmd.mirror.protocol.events import MirrorInput
 from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
@@ -53,6 +66,7 @@ from farmd.registers.voter_disk import ALONE, VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.rekeying import KeyStep, after
+from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))
 ONE, TWO = NodeId(1), NodeId(2)
@@ -126,7 +140,7 @@ def test_a_record_with_no_good_slot_is_an_error_with_a_next_step(tmp_path: Path)
     path = tmp_path / "record"
     path.write_bytes(b"x" * 2 * SLOT_BYTES)
 
-    with pytest.raises(FarmError, match="damaged"):
+    with raises_variant(RECORD_DAMAGED, path=path):
         disk.RecordFile(path)
 
 
@@ -135,13 +149,13 @@ def test_the_lock_is_held_as_long_as_any_process_has_it(tmp_path: Path) -> None:
     fd = directories.lock(tmp_path / "lock")
     inherited = os.dup(fd)
     os.close(fd)
-    with pytest.raises(Refused, match=r"still runs.*Stop it first: `farmctl mirror stop"):
+    with raises_variant(MIRROR_STILL_RUNS, mirror=tmp_path.name):
         directories.lock(tmp_path / "lock", wait_s=0.1)
     os.close(inherited)
 
     os.close(directories.lock(tmp_path / "lock", wait_s=0.1))
     (tmp_path / FILE).unlink()
-    with pytest.raises(NotFound, match="was removed"):
+    with raises_variant(MIRROR_WAS_REMOVED, mirror=tmp_path.name):
         directories.lock(tmp_path / "lock", wait_s=0.1)
 
 
@@ -182,8 +196,10 @@ def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
 def test_nobody_is_told_to_delete_the_register_of_a_mirror_that_still_runs(tmp_path: Path) -> None:
     (tmp_path / "register").write_bytes(encode_register(b"another mirror..", Register(G1, ONE, 1)))
 
-    with pytest.raises(FarmError, match=r"another mirror.*`arbiter` of its own"):
+    with raises_variant(REGISTER_UNREADABLE, name="register") as caught:
         asyncio.run(StoreArbiter(FolderStore(tmp_path), "register", MIRROR, ONE).read())
+    assert isinstance(caught.value.__cause__, ForeignRegister)
+    assert "`arbiter` of its own" in caught.value.values["remedy"]
 
 
 def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path: Path) -> None:
@@ -242,7 +258,7 @@ def test_a_node_names_the_keys_if_its_witness_has_those_of_another_keygen(tmp_pa
             finally:
                 await voters.close()
 
-    with pytest.raises(FarmError, match="from the same `farmctl mirror keygen`"):
+    with raises_variant(WITNESS_HAS_OTHER_KEYS):
         asyncio.run(ask())
 
 
@@ -277,7 +293,7 @@ def test_a_configuration_is_read_as_it_was_written_and_never_written_over(tmp_pa
     save(tmp_path / "db", _config())
 
     assert load(tmp_path / "db") == _config()
-    with pytest.raises(Refused, match="exists"):
+    with raises_variant(MIRROR_EXISTS):
         save(tmp_path / "db", _config(ack="async"))
     with pytest.raises(NotFound):
         load(tmp_path / "other")
@@ -288,47 +304,44 @@ def test_keys_are_private_and_an_authority_is_never_replaced(tmp_path: Path) -> 
 
     assert [folder.name for folder in folders] == ["node-1", "node-2", "witness"]
     assert {(folder / "node.key").stat().st_mode & 0o777 for folder in folders} == {0o600}
-    with pytest.raises(Refused):
+    with raises_variant(FOLDER_EXISTS):
         make(tmp_path / "keys", "db")
 
 
 def test_a_file_of_keys_that_is_wrong_is_named_with_its_reason(tmp_path: Path) -> None:
     make(tmp_path / "keys", "db")
-    with pytest.raises(BadRequest, match="the folder has node-1, node-2"):
+    with raises_variant(MIRROR_KEY_FILE_UNUSABLE, path=tmp_path / "keys/node.pem") as caught:
         Keys(tmp_path / "keys").check(1)
-    for name, text, cause in (("ca.pem", None, "no such file"), ("node.key", "x", "not a PEM file")):
+    assert "node-1, node-2: give the one for this node" in caught.value.values["cause"]
+    for name, text, cause in (("ca.pem", None, "no such file"), ("node.key", "x", "it is not a PEM file")):
         path = tmp_path / "keys/node-1" / name
         path.write_text(text) if text else path.unlink()
-        with pytest.raises(BadRequest, match=cause) as caught:
+        with raises_variant(MIRROR_KEY_FILE_UNUSABLE, path=path, cause=cause):
             Keys(path.parent).check(1)
-        assert caught.value.subject == str(path)
 
 
 @pytest.mark.parametrize("name", ["ca.pem", "node.pem", "node.key"])
 def test_a_file_of_keys_that_is_cut_short_is_named(tmp_path: Path, name: str) -> None:
     path = make(tmp_path / "keys", "db")[0] / name
     os.truncate(path, 100)
-    with pytest.raises(BadRequest, match="cut short") as caught:
+    with raises_variant(MIRROR_KEY_FILE_UNUSABLE, path=path) as caught:
         Keys(path.parent).check(1)
-    assert caught.value.subject == str(path)
+    assert "cut short" in caught.value.values["cause"]
 
 
-@pytest.mark.parametrize(("name", "cause"), [("ca.pem", "has not signed node.pem"), ("node.key", "not match node.pem")])
-def test_a_file_of_another_keygen_is_named(tmp_path: Path, name: str, cause: str) -> None:
+@pytest.mark.parametrize(("name", "kind"), [("ca.pem", MIRROR_CERTIFICATE_UNSIGNED), ("node.key", MIRROR_KEY_MISMATCH)])
+def test_a_file_of_another_keygen_is_named(tmp_path: Path, name: str, kind) -> None:
     ours, foreign = (make(tmp_path / folder, "db")[0] / name for folder in ("ours", "foreign"))
     foreign.replace(ours)
-    with pytest.raises(BadRequest, match=cause) as caught:
+    with raises_variant(kind, path=ours, certificate="node.pem"):
         Keys(ours.parent).check(1)
-    assert caught.value.subject == str(ours)
 
 
 def test_keys_of_another_node_are_told_apart_before_anybody_is_called(tmp_path: Path) -> None:
     make(tmp_path / "keys", "db")
     Keys(tmp_path / "keys/node-2").check(2)
-    with pytest.raises(BadRequest) as caught:
+    with raises_variant(KEYS_OF_ANOTHER_NODE, names=["mirror-node-1"], wanted="mirror-node-2", number=2):
         Keys(tmp_path / "keys/node-1").check(2)
-    assert "they are for mirror-node-1, and this is mirror-node-2" in caught.value.cause
-    assert "node-2" in caught.value.next_step
 
 
 def _greet(caller: Keys, called: Keys) -> bool:
@@ -525,18 +538,6 @@ def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_wi
     assert isinstance(opened(json.loads(said)), FarmError) if line.endswith(b"\n") else not said
 
 
-def test_a_mistake_with_keys_is_named_with_its_file(tmp_path: Path) -> None:
-    folders = make(tmp_path / "keys", "db")
-
-    with pytest.raises(BadRequest, match=r"keys/node.pem: .*node-1, node-2: give the one for this node"):
-        Keys(tmp_path / "keys").check(1)
-    with pytest.raises(BadRequest, match="they are for mirror-node-2, and this is mirror-node-1"):
-        Keys(folders[1]).check(1)
-    (folders[0] / "node.key").write_text("no key")
-    with pytest.raises(BadRequest, match=r"node-1/node.key: it is not a PEM file"):
-        Keys(folders[0]).check(1)
-
-
 @pytest.mark.parametrize("differs", ["keys", "mirror"])
 def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str) -> None:
     """Node 2 has keys of another keygen, or is of another mirror."""
@@ -616,14 +617,14 @@ def test_the_process_that_holds_the_port_is_named(host: str) -> None:
     family = socket.AF_INET6 if host == "::" else socket.AF_INET
     with socket.create_server((host, 0), family=family, dualstack_ipv6=host == "::") as taken:
         peer = MirrorPeer(_config(listen=f"127.0.0.1:{taken.getsockname()[1]}"), None, lambda _: None)
-        with pytest.raises(Refused, match=rf"\(pid {os.getpid()}\) holds this TCP port"):
+        with raises_variant(MIRROR_PORT_HELD) as caught:
             peer.listen()
+    assert caught.value.values["holder"].endswith(f"(pid {os.getpid()})")
 
 
 def test_a_peer_that_does_not_run_is_reported_in_words() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         peer = MirrorPeer(_config(peer=f"127.0.0.1:{closed.getsockname()[1]}"), None, lambda _: None)
-        with pytest.raises(PeerError) as caught:
+        with raises_variant(PEER_NOT_REACHED, cause="Connection refused"):
             asyncio.run(peer.call(ConnectionKind.CONTROL, 0))
-    assert caught.value.cause == "it cannot be reached (Connection refused)"

@@ -9,6 +9,26 @@ from unittest.mock import ANY
 
 import pytest
 
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.roles import (
+    ARBITER_IS_BEHIND,
+    ARBITER_IS_NEW,
+    ARBITER_REMEMBERS,
+    PEER_HALF_SYNCED,
+    PEER_HAS_DATA,
+    PEER_HAS_UNMIRRORED_WRITES,
+    PEER_MAY_HAVE_SERVED,
+    PROMOTION_DISK_HANGS,
+    REPLICA_HALF_SYNCED,
+    REPLICA_IS_NEW,
+    REPLICA_RESTORED,
+    REPLICA_STALE,
+    REPLICAS_DIVERGED,
+    SUCCESSOR_AWAITS_ARBITER,
+    SUCCESSOR_LOST,
+    WRONG_ROLE,
+)
+from farmd.findings.finding import FindingKind
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.arbiter import (
@@ -72,6 +92,7 @@ from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
 from farmd.model.nodes import NodeId
+from tests.raising import assert_kind, assert_variant
 
 MIRROR = bytes(range(16))
 ONE, TWO = NodeId(1), NodeId(2)
@@ -132,8 +153,17 @@ def _said(commands: list[MirrorCommand]) -> list[type]:
     return [type(command.message) for command in commands if isinstance(command, SendToPeer)]
 
 
+def _error(commands: list[MirrorCommand]) -> FarmError:
+    return next(command.error for command in commands if isinstance(command, RequestRefused))
+
+
+def _assert_refused(commands: list[MirrorCommand], kind: FindingKind, **values: object) -> None:
+    assert_variant(_error(commands), kind, **values)
+
+
 def _refusal(commands: list[MirrorCommand]) -> str:
-    return str(next(command.error for command in commands if isinstance(command, RequestRefused)))
+    """For tests of the advice: one code has several, by what the node knows of its peer."""
+    return str(_error(commands))
 
 
 # ---- promotion ----
@@ -165,8 +195,7 @@ def test_a_stale_copy_is_refused_and_the_text_says_what_would_be_lost() -> None:
     claim = _claim(node.handle(0, Requested(Promote())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO, 2))))
 
-    assert "stale" in _refusal(commands)
-    assert "would be lost" in _refusal(commands)
+    _assert_refused(commands, REPLICA_STALE, generation=str(G1), registered=str(G2), accept="stale")
     assert (node.phase, node.record.claim) == (MirrorPhase.WAITING, None)
 
 
@@ -174,27 +203,27 @@ def test_a_copy_newer_than_the_arbiter_is_refused_as_such() -> None:
     node = _node(replace(RECORD, generation=OTHER))
     claim = _claim(node.handle(0, Requested(Promote())))
 
-    assert "only knows" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G1, TWO, 2)))))
+    _assert_refused(
+        node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G1, TWO, 2)))), ARBITER_IS_BEHIND
+    )
 
 
 def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
     node = _node()
     claim = _claim(node.handle(0, Requested(Promote())))
 
-    assert "a change of the store" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))
+    _assert_refused(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))), ARBITER_IS_NEW)
 
 
 @pytest.mark.parametrize(
-    ("record", "text"),
-    [
-        (replace(RECORD, consistent=False), "half-synced"),
-        (None, "is new or was given up"),
-    ],
+    ("record", "kind"), [(replace(RECORD, consistent=False), REPLICA_HALF_SYNCED), (None, REPLICA_IS_NEW)]
 )
-def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(record: MirrorRecord | None, text: str) -> None:
+def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(
+    record: MirrorRecord | None, kind: FindingKind
+) -> None:
     commands = _node(record).handle(0, Requested(Promote()))
 
-    assert text in _refusal(commands)
+    _assert_refused(commands, kind)
     assert ClaimRegister not in _kinds(commands)
 
 
@@ -224,11 +253,11 @@ def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_ha
 def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
     record = replace(RECORD, consistent=False)
 
-    refusal = _refusal(_node(record).handle(0, Requested(Promote(Accept.STALE))))
-    assert "half-synced" in refusal
-    assert refusal.endswith("--accept inconsistent"), "its last consistent state was not kept"
+    _assert_refused(
+        _node(record).handle(0, Requested(Promote(Accept.STALE))), REPLICA_HALF_SYNCED, accept="inconsistent"
+    )
     order = Promote(has_snapshot=True)
-    assert _refusal(_node(record).handle(0, Requested(order))).endswith("--accept stale")
+    assert _error(_node(record).handle(0, Requested(order))).accept == "stale"
     assert _claim(_node(record).handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
@@ -252,7 +281,7 @@ def test_a_primary_with_a_failed_disk_never_advises_to_pass_over_the_peers_snaps
 def test_without_a_third_machine_a_node_is_promoted_only_if_it_knows_what_the_peer_did() -> None:
     alone = replace(SETTINGS, by_operator=True)
     order = Requested(Promote())
-    assert "may have served" in _refusal(_node(settings=alone).handle(0, order))
+    _assert_refused(_node(settings=alone).handle(0, order), PEER_MAY_HAVE_SERVED)
     assert ClaimRegister in _kinds(_node(settings=alone).handle(0, Requested(Promote(Accept.STALE))))
     assert ClaimRegister in _kinds(_node(replace(RECORD, peer_stale=True), alone).handle(0, order)), (
         "the peer cannot have served"
@@ -388,7 +417,7 @@ def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync()
 def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_waits_for_the_disk() -> None:
     node = _synced()
     node.handle(0, DiskHangs("it hangs", is_overdue=True))
-    assert "disk hangs" in _refusal(node.handle(0, Requested(Promote(Accept.INCONSISTENT))))
+    _assert_refused(node.handle(0, Requested(Promote(Accept.INCONSISTENT))), PROMOTION_DISK_HANGS)
     new = Generation(9, 9)
     node.handle(0, PeerSaid(1, replace(PEER, primary=True, generation=new, history=(*node.record.history, _era(new)))))
     asked = PeerSaid(1, BecomeTarget(new, Plan.LOG, node.record.generation))  # as an older release would
@@ -479,7 +508,7 @@ def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_copy(
     node = _beside(replace(PEER, touched=True), record, is_touched=is_touched)
     assert step in _refusal(node.handle(0, Requested(Promote())))
     node.handle(0, PeerLost(1))
-    assert "wrote on node 2 would be lost" in _refusal(node.handle(0, Requested(Promote())))
+    _assert_refused(node.handle(0, Requested(Promote())), PEER_HAS_UNMIRRORED_WRITES, peer="node 2")
     assert ClaimRegister in _kinds(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
@@ -499,7 +528,7 @@ def test_a_stop_answers_the_swap_that_it_replaces() -> None:
     node = _synced()
     for event in (DiskHangs("it hangs"), Requested(Demote(handover=True))):
         node.handle(0, event)
-    assert "swap: this node is being stopped" in _refusal(node.handle(0, Requested(Stop())))
+    _assert_refused(node.handle(0, Requested(Stop())), WRONG_ROLE, command="swap", role="being stopped")
 
 
 def _resyncs(commands: list[MirrorCommand]) -> bool:
@@ -561,7 +590,7 @@ def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_a
     node = _node()
     claim = _claim(node.handle(0, Requested(Promote())))
     node.arbiter_changed(by_operator=False)
-    assert "asking another arbiter" in _refusal(node.tick(node.next_wakeup_ns()))
+    _assert_refused(node.tick(node.next_wakeup_ns()), WRONG_ROLE, role="asking another arbiter")
     assert (node.phase, node.record.claim) == (MirrorPhase.WAITING, claim)
     again = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(again, RegisterAnswer(False, Register(BLANK, TWO, 0)))))
@@ -571,7 +600,7 @@ def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_a
 
 def test_who_compares_on_the_wrong_node_is_sent_to_the_primary() -> None:
     assert "Give the order to the primary" in _refusal(_node().handle(0, Requested(VerifyRequest())))
-    assert _refusal(_node().handle(0, Requested(Demote(handover=True)))).startswith("swap")
+    _assert_refused(_node().handle(0, Requested(Demote(handover=True))), WRONG_ROLE, command="swap")
 
 
 @pytest.mark.parametrize("order", [VerifyRequest(), Demote(handover=True)])
@@ -649,7 +678,7 @@ def test_who_is_to_resign_at_the_end_of_a_resync_waits_for_the_peers_answer(orde
     node = _all_sent(_primary())
     assert "being brought up to date" in node.status().why, "the peer is there, and operations return"
     assert not {StopServing, RequestRefused} & set(_kinds(node.handle(0, Requested(order))))
-    assert "resigning" in _refusal(node.handle(0, Requested(Demote())))
+    _assert_refused(node.handle(0, Requested(Demote())), WRONG_ROLE, role="resigning already")
 
     assert StopServing(when_idle=True) in node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
     node.handle(0, ServingEnded())
@@ -775,7 +804,7 @@ def test_a_split_brain_is_shown_with_both_histories_and_touches_nothing() -> Non
     assert (status.split_brain, node.status().peer_sync) == (True, PeerSync.NONE)
     assert not any(isinstance(each, SendToPeer) and isinstance(each.message, BecomeTarget) for each in commands)
     assert (status.record.history[-1].generation, status.peer_history[-1].generation) == (node.record.generation, OTHER)
-    assert "Choose the side to give up" in _refusal(node.handle(0, Requested(ResyncRequest())))
+    _assert_refused(node.handle(0, Requested(ResyncRequest())), REPLICAS_DIVERGED)
 
 
 def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_promoted_unasked() -> None:
@@ -787,7 +816,7 @@ def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_pro
     assert "node 2 is primary and goes on without this copy" in node.status().why
     node.handle(0, PeerLost(1))
 
-    assert "this copy is stale" in _refusal(node.handle(0, Requested(Promote())))
+    _assert_refused(node.handle(0, Requested(Promote())), REPLICA_STALE)
 
 
 def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed() -> None:
@@ -796,7 +825,7 @@ def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed()
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
     claim = _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
     removed = RegisterAnswer(False, Register(Generation(5, 55), ONE, 9))
-    assert "--accept stale" in _refusal(node.handle(0, ClaimAnswered(claim, removed)))
+    _assert_refused(node.handle(0, ClaimAnswered(claim, removed)), ARBITER_REMEMBERS, accept="stale")
 
     claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(claim, removed)))
@@ -813,9 +842,9 @@ def test_a_new_disk_is_not_the_first_content_beside_a_peer_that_has_the_data(is_
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, consistent=is_whole)))
     for accept in Accept:
-        text = _refusal(node.handle(0, Requested(Promote(accept))))
-        assert ("node 2 has the mirror's data" if is_whole else "the copy of node 2 is half-synced") in text
-        assert "--give-up" in text
+        commands = node.handle(0, Requested(Promote(accept)))
+        _assert_refused(commands, PEER_HAS_DATA if is_whole else PEER_HALF_SYNCED, peer="node 2")
+        assert "--give-up" in _refusal(commands)
 
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
     assert _claim(node.handle(0, Requested(Promote(Accept.FIRST)))).forced
@@ -856,9 +885,9 @@ def test_no_loss_is_offered_while_the_peer_that_takes_over_waits_for_the_arbiter
         node.handle(0, event)
     node.handle(0, PeerSaid(1, replace(PEER, claiming=True)))
 
-    refusal = _refusal(node.handle(0, Requested(Promote())))
-    assert "waits for the arbiter" in refusal
-    assert "--accept" not in refusal
+    commands = node.handle(0, Requested(Promote()))
+    _assert_refused(commands, SUCCESSOR_AWAITS_ARBITER)
+    assert not _error(commands).accept
 
 
 def test_a_handover_that_lost_its_peer_says_so() -> None:
@@ -866,7 +895,7 @@ def test_a_handover_that_lost_its_peer_says_so() -> None:
     node.handle(0, Requested(Demote(handover=True)))
     node.handle(0, PeerLost(1))
 
-    assert "nobody is primary" in _refusal(node.handle(0, Flushed(1)))
+    _assert_refused(node.handle(0, Flushed(1)), SUCCESSOR_LOST)
 
 
 # ---- pure decisions ----
@@ -1029,7 +1058,7 @@ def test_a_promotion_is_checked_again_when_the_peer_shows_the_restore(accept: Ac
 
     assert (StartServing in _kinds(commands)) == node.status().split_brain == (accept is Accept.STALE)
     if accept is Accept.NOTHING:
-        assert "restored" in _refusal(commands)
+        _assert_refused(commands, REPLICA_RESTORED)
         promoted = Generation(3, 33)
         node.handle(
             0, PeerSaid(1, replace(AHEAD, generation=promoted, history=(_era(G1), _era(promoted)), primary=True))
@@ -1145,7 +1174,7 @@ def test_under_an_operator_a_blank_peer_may_have_served_after_this_node(is_lost:
     assert "First look at its files" in node.status().why
     if is_lost:
         node.handle(0, PeerLost(1))
-    assert "may have served" in _refusal(node.handle(0, Requested(Promote())))
+    assert_kind(_error(node.handle(0, Requested(Promote()))), PEER_MAY_HAVE_SERVED)
 
 
 def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() -> None:
@@ -1203,7 +1232,7 @@ def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(a
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
 
     assert node.status().why.endswith("--accept inconsistent")
-    assert _refusal(node.handle(0, Requested(Promote(accept)))).endswith("--accept inconsistent")
+    assert _error(node.handle(0, Requested(Promote(accept)))).accept == "inconsistent"
     assert _claim(node.handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
@@ -1216,10 +1245,10 @@ def test_a_copy_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -
 
 def test_a_blank_copy_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusals_say() -> None:
     node = _node(None)
-    assert _refusal(node.handle(0, Requested(Promote(Accept.STALE)))).endswith("--accept first")
+    assert _error(node.handle(0, Requested(Promote(Accept.STALE)))).accept == "first"
     claim = _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
     denial = RegisterAnswer(False, Register(G2, TWO))
-    assert _refusal(node.handle(0, ClaimAnswered(claim, denial))).endswith("--accept stale")
+    assert _error(node.handle(0, ClaimAnswered(claim, denial))).accept == "stale"
 
     assert _claim(node.handle(0, Requested(Promote(Accept.STALE)))).forced
 
@@ -1239,7 +1268,7 @@ def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
     claim = _claim(node.handle(0, Requested(Promote())))
 
-    assert "this copy is stale" in _refusal(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))))
+    _assert_refused(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))), REPLICA_STALE)
 
 
 def test_a_blank_and_a_half_synced_copy_both_say_first_how_to_keep_the_whole_files() -> None:

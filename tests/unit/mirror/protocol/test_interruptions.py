@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.findings.catalogue.roles import REPLICA_STALE, WRONG_ROLE
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, decide
 from farmd.mirror.protocol.commands import Disconnect, MarkEverything, RequestDone, StartServing
 from farmd.mirror.protocol.core import MirrorCore
@@ -35,6 +36,7 @@ from tests.unit.mirror.protocol.test_core import (
     SETTINGS,
     TWO,
     _all_sent,
+    _assert_refused,
     _claim,
     _era,
     _kinds,
@@ -57,7 +59,7 @@ def test_a_stale_copy_does_not_overwrite_a_newer_one_whose_disk_failed_unless_th
     for text in (_refusal(node.handle(0, Requested(Promote()))), node.status().why):
         assert text.index("stale") < text.index("--accept inconsistent") < text.index("--accept stale")
     node.handle(0, PeerLost(1))
-    assert "this copy is stale" in _refusal(node.handle(0, Requested(Promote())))
+    _assert_refused(node.handle(0, Requested(Promote())), REPLICA_STALE)
     assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
@@ -141,7 +143,7 @@ def test_a_node_that_resigns_does_not_answer_a_promotion_with_success() -> None:
     for node in (_synced(), _all_sent(_primary())):  # The second one waits for the peer's answer before it resigns.
         assert RequestDone in _kinds(node.handle(0, Requested(Promote())))
         node.handle(0, Requested(Demote()))
-        assert "resigning" in _refusal(node.handle(0, Requested(Promote())))
+        _assert_refused(node.handle(0, Requested(Promote())), WRONG_ROLE, role="resigning")
 
 
 def test_an_ordered_comparison_is_in_the_activity_log_before_the_order_is_answered() -> None:
