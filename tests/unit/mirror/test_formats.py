@@ -47,6 +47,7 @@ from farmd.model.nodes import NodeId
 MIRROR = bytes(range(16))
 U64 = st.integers(0, (1 << 64) - 1)
 GENERATIONS = st.builds(Generation, U64, U64)
+EXAMPLES = [20, pytest.param(100, marks=pytest.mark.long)]
 TEXTS = st.sampled_from(["type", "done", "targetready", "generation", "history", ""])
 ERAS = st.builds(
     HistoryEntry, GENERATIONS, st.sampled_from([NodeId(0), NodeId(63)]), st.integers(0, 1 << 40), st.sampled_from(Cause)
@@ -66,13 +67,18 @@ RECORDS = st.builds(
 )
 
 
-@given(RECORDS, RECORDS, st.integers(0, SLOT_BYTES))
-def test_a_torn_record_is_the_one_before_or_the_new_one(old: MirrorRecord, new: MirrorRecord, torn_at: int) -> None:
-    disk = bytearray(2 * SLOT_BYTES)
-    disk[SLOT_BYTES:] = encode_slot(old, 1)
-    disk[:torn_at] = encode_slot(new, 2)[:torn_at]
+@pytest.mark.parametrize("examples", EXAMPLES)
+def test_a_torn_record_is_the_one_before_or_the_new_one(examples: int) -> None:
+    @settings(max_examples=examples, deadline=None)
+    @given(RECORDS, RECORDS, st.integers(0, SLOT_BYTES))
+    def check(old: MirrorRecord, new: MirrorRecord, torn_at: int) -> None:
+        disk = bytearray(2 * SLOT_BYTES)
+        disk[SLOT_BYTES:] = encode_slot(old, 1)
+        disk[:torn_at] = encode_slot(new, 2)[:torn_at]
 
-    assert decode_slots(bytes(disk)) in ((old, 1), (new, 2))
+        assert decode_slots(bytes(disk)) in ((old, 1), (new, 2))
+
+    check()
 
 
 def test_a_record_that_is_nowhere_whole_is_an_error_and_nothing_is_nothing() -> None:
@@ -245,14 +251,21 @@ def test_counters_of_another_release_are_read_as_far_as_they_are_known() -> None
     assert (counters.phase, counters.dirs_done, counters.errors) == (2, 3, 0)
 
 
-@given(st.recursive(st.none() | st.integers() | TEXTS, lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner)))
-def test_what_a_peer_says_is_refused_as_nonsense_or_is_a_message(said: object) -> None:
-    try:
-        message = decode(said)
-    except ValueError:
-        return
-    assert isinstance(said, dict)
-    assert encode(message).items() <= said.items()
+@pytest.mark.parametrize("examples", EXAMPLES)
+def test_what_a_peer_says_is_refused_as_nonsense_or_is_a_message(examples: int) -> None:
+    @settings(max_examples=examples, deadline=None)
+    @given(
+        st.recursive(st.none() | st.integers() | TEXTS, lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner))
+    )
+    def check(said: object) -> None:
+        try:
+            message = decode(said)
+        except ValueError:
+            return
+        assert isinstance(said, dict)
+        assert encode(message).items() <= said.items()
+
+    check()
 
 
 @pytest.mark.parametrize(

@@ -179,6 +179,7 @@ def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
     asyncio.run(life())
 
 
+@pytest.mark.long
 def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A witness on an SD card: each attempt was begun anew before its write had ended, so nobody was promoted."""
     write = VoterDisk._write

@@ -26,7 +26,10 @@ def _send_until_full(sock: socket.socket, keys: Keys, full: socket.socket) -> in
 
 
 @pytest.mark.parametrize("reads_again", [False, True])
-def test_the_last_bytes_reach_a_slow_peer_and_a_frozen_peer_is_left(tmp_path: Path, reads_again: bool) -> None:
+def test_the_last_bytes_reach_a_slow_peer_and_a_frozen_peer_is_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reads_again: bool
+) -> None:
+    monkeypatch.setattr(tls, "_LAST_BYTES_S", 15 if reads_again else 0.01)
     one, two = (Keys(folder) for folder in make(tmp_path / "keys", "db")[:2])
     (here, there), (tell, told) = socket.socketpair(), socket.socketpair()
     with tell, told, ThreadPoolExecutor(1) as pool:

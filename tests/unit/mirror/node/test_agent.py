@@ -778,6 +778,7 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
 
 
 @pytest.mark.root
+@pytest.mark.long
 def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockWatch.poll", lambda _: 100)
 

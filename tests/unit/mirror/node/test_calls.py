@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A person orders a promotion while farmd's own attempt waits for the arbiter."""
+"""How the agent takes requests that meet."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase
 
 
-def test_the_persons_order_waits_for_the_end_of_that_attempt() -> None:
+def test_a_persons_promotion_waits_until_the_arbiter_has_answered_farmds_own() -> None:
     order, agent, phases = Promote(Accept.STALE), MagicMock(), []
     agent.core.phase = MirrorPhase.CLAIMING
     agent.order = AsyncMock(side_effect=lambda *_: phases.append(agent.core.phase))
