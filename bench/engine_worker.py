@@ -111,7 +111,7 @@ class TrialLoop(worker.ChildLoop):
 
     def __init__(self, control: socket.socket) -> None:
         super().__init__(control)
-        self._orders["way"] = _choose_way
+        self._commands["way"] = _choose_way
 
 
 if __name__ == "__main__":

@@ -9,8 +9,8 @@ off, and two of three are a majority:
     accept    write "n1" under 7              voters 1, 2: it is on disk.   Done: the register holds "n1"
 
 Say node 2 tries the same at that moment, with the higher ballot 8. A voter that promises 8 before it has accepted "n1"
-refuses node 1, and node 1 must start over. A voter that has accepted "n1" first tells node 2 so. Node 2 must then
-finish writing "n1" instead of its own value, and learns that it came too late.
+refuses node 1, and node 1 must start over. A voter that has accepted "n1" first reports that to node 2. Node 2 must
+then finish writing "n1" instead of its own value, and learns that it came too late.
 
 **Property.** The changes of a register are linearizable: to its callers the register behaves like a single value on one
 machine.
@@ -20,7 +20,7 @@ be lost, late, repeated, in any order; every process may die at any time.
 
 **Rules.** They are those of CASPaxos (Rystsov, 2018); the voters change by the farm's set (`VoterSet`).
 
-1. *Promise.* Each attempt has a ballot of its own. A voter promises to refuse lower ballots, and tells what it has
+1. *Promise.* Each attempt has a ballot of its own. A voter promises to refuse lower ballots, and reports what it has
    accepted.
 2. *Decide.* With the promises of a quorum, the caller takes the value that was accepted under the highest ballot. If
    that is the expected value, the caller sends the new value to be accepted. Otherwise it sends the value that it
@@ -77,7 +77,7 @@ class Change:
         """What the register holds at the end of this change: `new`, or the value that was found. None until then."""
         self._name, self._expected, self._new = name, expected, new
         self._random_bits, self._needed = random_bits, needed
-        self._ordered = False
+        self._was_sent = False
         """`new` was sent to the voters. It may be on some disk, and another caller may have finished writing it."""
         self._highest = 0
         """The highest ballot counter in any voter's answer."""
@@ -105,7 +105,7 @@ class Change:
         """Whether the register got the new value. None: unknown; it may have got the value and changed again."""
         if self.done and self.value == self._new:
             return True
-        return None if self._ordered or not self.done else False
+        return None if self._was_sent or not self.done else False
 
     @property
     def is_outbid(self) -> bool:
@@ -162,9 +162,9 @@ class Change:
             held, self._must_have = next(iter(cells.values())) if len(cells) == 1 else b"", voter_set.voters
         else:
             return
-        order = self._new if held == self._expected else held
-        self._ordered |= order == self._new
-        self._next_round(replace(self.ask, value=order))
+        proposed = self._new if held == self._expected else held
+        self._was_sent |= proposed == self._new
+        self._next_round(replace(self.ask, value=proposed))
 
     def _next_round(self, ask: VoterAsk) -> None:
         self.ask, self._answers = ask, {}

@@ -54,20 +54,20 @@ class RegisterServer:
         """`only_nodes`: refuse a certificate that names no node of the mirror. Voters of a farm also ask each other."""
         self._disk, self._only_nodes = disk, only_nodes
         self._callers: set[asyncio.StreamWriter] = set()
-        self._disk_trouble = ""
+        self._disk_failure = ""
         self.era = 0
         """Rises when the keys change. A caller that connected with the old keys is not served any more."""
 
     async def watch_disk(self) -> None:
         """Try a write now and then, until cancelled. The result decides only the answer to `CAN_VOTE`, never a vote."""
         while True:
-            before, write = self._disk_trouble, asyncio.create_task(asyncio.to_thread(self._disk.try_write))
+            before, write = self._disk_failure, asyncio.create_task(asyncio.to_thread(self._disk.try_write))
             await asyncio.wait([write], timeout=_HANGS_S)
             if not write.done():  # This is not logged: the log may lie on that disk.
-                self._disk_trouble = f"its disk hangs: a write has taken more than {_HANGS_S:g} s"
-            self._disk_trouble = await write
-            if self._disk_trouble != before:
-                news = f"cannot vote: {self._disk_trouble}" if self._disk_trouble else "can vote again"
+                self._disk_failure = f"its disk hangs: a write has taken more than {_HANGS_S:g} s"
+            self._disk_failure = await write
+            if self._disk_failure != before:
+                news = f"cannot vote: {self._disk_failure}" if self._disk_failure else "can vote again"
                 with contextlib.suppress(OSError):  # The log may lie on that disk.
                     sys.stderr.write(f"registers: this server {news}\n")
             await asyncio.sleep(_PROBE_S)
@@ -103,8 +103,8 @@ class RegisterServer:
             number, ask = request.get("n", 0), read_ask(request)
             if self._only_nodes:
                 self._check_caller(tls, ask)
-            if ask == CAN_VOTE and self._disk_trouble:
-                return number, VOTER_DISK_FAILED.error(cause=self._disk_trouble)
+            if ask == CAN_VOTE and self._disk_failure:
+                return number, VOTER_DISK_FAILED.error(cause=self._disk_failure)
             return number, answer_data(self._disk.answer(ask))
         except FarmError as error:
             return number, error

@@ -22,7 +22,7 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class VoterAsk:
-    """A question to a voter. Without a `voter_set`, the voter only tells what its disk has.
+    """A question to a voter. Without a `voter_set`, the voter only reports what its disk has.
 
     With a `voter_set`, the voter should promise `ballot`. If there is also a `value`, it should accept that under
     `ballot`.

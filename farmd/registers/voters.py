@@ -61,7 +61,7 @@ class VoterConnections:
                 while not caller.done:
                     await self._round(caller)
         except TimeoutError:
-            why = "; ".join(f"{line.address}: {line.trouble or line.standing}" for line in self._lines)
+            why = "; ".join(f"{line.address}: {line.failure or line.standing}" for line in self._lines)
             if len(self._lines) == 1:  # It is the witness of a mirror without a cluster.
                 kind = WITNESS_HAS_OTHER_KEYS if self._lines[0].has_other_keys else WITNESS_SILENT
                 raise kind.error(cause=why) from None
@@ -75,7 +75,7 @@ class VoterConnections:
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await line.ask(CAN_VOTE)
-        return line.trouble
+        return line.failure
 
     async def close(self) -> None:
         """Hang up."""
@@ -120,7 +120,7 @@ class _VoterConnection:
         self, voter: NodeId, place: tuple[str, int], tls: Callable[[], ssl.SSLContext], server_name: str
     ) -> None:
         self.voter, self.address = voter, f"{place[0]}:{place[1]}"
-        self.trouble = ""
+        self.failure = ""
         """Why the last question has no answer."""
         self.has_other_keys = False
         """The last attempt to connect has failed at the voter's certificate."""
@@ -135,16 +135,16 @@ class _VoterConnection:
         async with self._free:
             while True:
                 was_open = self._streams is not None
-                self.trouble = self.trouble or "no answer"
+                self.failure = self.failure or "no answer"
                 try:
                     answer = read_answer(ask, await self._talk(ask_data(ask)))
-                    self.trouble, self.has_other_keys = "", False
+                    self.failure, self.has_other_keys = "", False
                     self.standing = "answers, but is new and does not count yet" if answer.forgot else "answers"
                     return self.voter, answer
                 except (OSError, FarmError, ValueError, LookupError, TypeError) as error:
                     await self.close()
                     if not was_open:  # Else the voter may have closed an idle connection: connect again.
-                        self.trouble = error.cause if isinstance(error, FarmError) else reason(error)
+                        self.failure = error.cause if isinstance(error, FarmError) else reason(error)
                         self.has_other_keys = isinstance(error, ssl.SSLCertVerificationError)
                         return self.voter, None
                 except asyncio.CancelledError:

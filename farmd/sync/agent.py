@@ -94,7 +94,7 @@ class SyncAgent:
     def _status(self, asked: Message) -> Message:
         node, before = self._node, self._node.view
         node.view = ViewSeen(frozenset(asked["members"]), max(asked["away_ns"], before.away_ns), time.monotonic())
-        if node.view.members != before.members or not before.told_s:
+        if node.view.members != before.members or not before.received_s:
             self._upkeep.wake()
         return {
             "settings": self._settings.digest(),

@@ -86,7 +86,7 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
             transaction.commit()
         finally:
             for path in (path for path in sources if node.ledger[path].version != before[path]):
-                _tell(node, path, before[path], histories[path])
+                _emit_caught_up(node, path, before[path], histories[path])
 
 
 def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel: SyncChannel) -> list[Version]:
@@ -104,7 +104,7 @@ def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel
     return history
 
 
-def _tell(node: SyncNode, path: str, before: Version, history: list[Version]) -> None:
+def _emit_caught_up(node: SyncNode, path: str, before: Version, history: list[Version]) -> None:
     number = history[-1].number
     node.emit("sync.caught_up", f"this node now has version {number} of {path}", {"path": path, "version": number})
     if before and is_bypassed(before, history):

@@ -97,7 +97,7 @@ def copy(
 
 
 def ticker(run: ChecksumRun, progress: Callable[[int], None]) -> Callable[[], None]:
-    """A function that tells `progress` how far `run` is. If that raises FarmError, nobody waits, and the run stops."""
+    """A function that gives `progress` the state of `run`. If that raises FarmError, nobody waits: the run stops."""
 
     def tick() -> None:
         try:

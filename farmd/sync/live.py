@@ -96,8 +96,8 @@ class LiveDirectory:
         elif seen := {name: kind for name, kind in seen.items() if not trees.is_excluded(self.patterns, name)}:
             self.changed_s = time.monotonic()
             own = {name: kind for name, kind in seen.items() if is_within(name, switched)}
-            self._look_at(watch, merged(own), since_ns)  # What `switch` has put there need not be read.
-            self._look_at(watch, merged({name: kind for name, kind in seen.items() if name not in own}), 0)
+            self._inspect(watch, merged(own), since_ns)  # What `switch` has put there need not be read.
+            self._inspect(watch, merged({name: kind for name, kind in seen.items() if name not in own}), 0)
 
     @property
     def is_blind(self) -> bool:
@@ -114,7 +114,7 @@ class LiveDirectory:
             self.local, self.changed_s = local, time.monotonic()
         self._watched = self.real, found.st_dev, found.st_ino
 
-    def _look_at(self, watch: TreeWatch, seen: Changes, since_ns: int) -> None:
+    def _inspect(self, watch: TreeWatch, seen: Changes, since_ns: int) -> None:
         watched, self._watched = self._watched, None  # After an error, the next call scans.
         for name in whole(seen):
             watch.add(name)

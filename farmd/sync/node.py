@@ -27,7 +27,7 @@ from farmd.sync.versions import NO_VERSION, PeerVersions
 
 _SHOWN = 20
 _VIEW_S = 3.0
-"""farmd tells the view each second. An older one may be wrong."""
+"""farmd sends the view each second. An older one may be wrong."""
 
 
 class SyncWork(StrEnum):
@@ -42,13 +42,13 @@ class SyncWork(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ViewSeen:
-    """What farmd has told last."""
+    """What farmd has sent last."""
 
     members: frozenset[str] = frozenset()
     """The members of the view; none if this node has no lease."""
     away_ns: int = 0
     """When this node was last seen without a lease, by CLOCK_BOOTTIME."""
-    told_s: float = 0.0
+    received_s: float = 0.0
 
 
 @dataclass(slots=True)
@@ -130,7 +130,7 @@ class SyncNode:
     def members(self) -> frozenset[str]:
         """The members of the view; none if this node has no lease, or farmd is silent."""
         view = self.view
-        is_fresh = time.monotonic() - view.told_s < _VIEW_S * self.settings.slack
+        is_fresh = time.monotonic() - view.received_s < _VIEW_S * self.settings.slack
         return view.members & self.settings.addresses.keys() if is_fresh else frozenset()
 
     def dial(self, peer: str) -> AbstractContextManager[wire.SyncChannel]:
@@ -139,7 +139,7 @@ class SyncNode:
         return wire.dialled(peer, known.addresses[peer], known.port, known.addresses[self.me], self.keys, known.slack)
 
     def versions(self) -> PeerVersions:
-        """What this node tells the others."""
+        """What this node reports to the others."""
         return PeerVersions(
             held={path: self.ledger[path].version for path in self.trees},
             newest={path: record.newest for path, record in self.ledger.records.items()},
@@ -176,7 +176,7 @@ class SyncNode:
         live.locate()
         if todo := trees.compare(live.real, tree.store.tree, unswitched, live.patterns):
             live.stage(todo, lambda _: None)
-            live.switch(todo, lambda root, lost: self.tell_kept(tree, lost, self.keep(tree, root, lost)))
+            live.switch(todo, lambda root, lost: self.emit_kept(tree, lost, self.keep(tree, root, lost)))
         self.ledger.update({tree.path: {"unswitched": {}}})
 
     def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
@@ -211,7 +211,7 @@ class SyncNode:
             raise
         return folder
 
-    def tell_kept(self, tree: SharedTree, lost: Changes, folder: Path | None) -> None:
+    def emit_kept(self, tree: SharedTree, lost: Changes, folder: Path | None) -> None:
         """Record that a version has overwritten changes."""
         where = f"; they are kept in {folder}" if folder else ""
         text = f"unpublished changes in {tree.path} were overwritten: {some_names(lost)}{where}"

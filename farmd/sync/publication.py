@@ -74,7 +74,7 @@ class Publication:
         self._offers: dict[str, tuple[Version, Changes | None]] = {}
 
     def compare(self) -> None:
-        """Only tell what `publish` would publish."""
+        """Only report what `publish` would publish."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S):
             for tree in self._trees:
                 self._changes_of(tree)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Answers the other nodes' agents. One connection is one thread.
 
-hear      learn these versions, and tell yours
+hear      learn these versions, and send yours
 fetch     be the source of a pass of the checksum engine, on this connection
 lock      hold this node's lock until the connection ends. Then:
   offer     what has changed since this version?

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd tells the sync agent at its start, in a file. With other settings, another agent starts."""
+"""What farmd gives the sync agent at its start, in a file. With other settings, another agent starts."""
 
 from __future__ import annotations
 

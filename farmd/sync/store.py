@@ -32,7 +32,7 @@ class PathRecord:
     history: tuple[Version, ...] = ()
     """The versions that this node has held and can go back to, oldest first."""
     heard: Version = NO_VERSION
-    """The newest version that another node has told of."""
+    """The newest version that another node has reported."""
     unswitched: Changes = field(default_factory=dict)
     """The names at which the directory may still have the previous version."""
     owes_reload: bool = False

@@ -40,7 +40,7 @@ _TICK_NS = 20_000_000
 
 
 class ReportStep(Protocol):
-    """Tells whoever waits what has been done. Raises FarmError if he is gone."""
+    """Reports progress to the caller. Raises FarmError if the caller is gone."""
 
     def __call__(self, step: str, **values: Any) -> None:
         """`values` are plain JSON values."""
@@ -227,7 +227,7 @@ class Transaction:
                     with node.failing(plan.tree.path):
                         plan.tree.live.switch(plan.todo, partial(self._keep_late, plan.tree))
                 if plan.lost:
-                    node.tell_kept(plan.tree, plan.lost, plan.kept)
+                    node.emit_kept(plan.tree, plan.lost, plan.kept)
             failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
         for plan in (plan for plan in self._plans if plan.lost):
             with suppress(FarmError):
@@ -250,7 +250,7 @@ class Transaction:
 
     def _keep_late(self, tree: SharedTree, displaced: Path, lost: Changes) -> None:
         with suppress(FarmError):
-            self._node.tell_kept(tree, lost, self._node.keep(tree, displaced, lost))
+            self._node.emit_kept(tree, lost, self._node.keep(tree, displaced, lost))
 
 
 def _flush_own(plan: _PathPlan) -> None:

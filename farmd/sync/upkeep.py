@@ -114,7 +114,7 @@ class SyncUpkeep:
                 continue
             before = tree.live.local
             with suppress(FarmError), node.locked(SyncWork.LOOKING, 0):
-                self._look_at(tree, now_s)
+                self._inspect(tree, now_s)
             if tree.live.local is not before:
                 self._news.set()
         due = [tree for tree in node.trees.values() if self._is_due(tree, now_s)]
@@ -122,7 +122,7 @@ class SyncUpkeep:
             self._publish(due, now_s)
         return _POLL_S
 
-    def _look_at(self, tree: SharedTree, now_s: float) -> None:
+    def _inspect(self, tree: SharedTree, now_s: float) -> None:
         node = self._node
         if now_s - self._failed_s.get(tree.path, -inf) < _RETRY_S:
             return

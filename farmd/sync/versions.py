@@ -39,7 +39,7 @@ NO_VERSION = Version()
 
 @dataclass(frozen=True, slots=True)
 class PeerVersions:
-    """What an agent tells another of itself, by shared path."""
+    """What an agent reports to another about itself, by shared path."""
 
     held: Mapping[str, Version]
     newest: Mapping[str, Version]

@@ -177,7 +177,7 @@ def test_registers_are_written_on_a_full_disk_and_outlast_its_power(tmp_path: Pa
         _fill(disk.point)
         for epoch, ballot in enumerate(ballots, 1):
             claim = Claim(BLANK, Generation(epoch, 7), ClaimReason.ALONE, forced=True)
-            assert asyncio.run(operator.claim(claim, ordered=False)).granted
+            assert asyncio.run(operator.claim(claim, requested=False)).granted
             assert voter.answer(VoterAsk(mirror.hex(), ALONE, ballot, b"%d" % epoch)).granted
         disk.lose()
         disk.mount()

@@ -10,10 +10,10 @@ compare each hot extent in full. An extent stops being hot in one of two ways:
 - While the peer is away, the log *cools* the extent: it replaces the coarse mark by *fine* marks, which say exactly
   what has changed. `ActivityLog.cool` says which extents keep their coarse mark.
 
-`LogManager` has two threads. The first writes the data path's events to the journal, and then *confirms* them: it tells
-the data path that the waiting changes may begin. The second keeps the number of hot extents low, in those two ways.
-One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for the
-first thread.
+`LogManager` has two threads. The first writes the data path's events to the journal, and then *confirms* them: it
+notifies the data path that the waiting changes may begin. The second keeps the number of hot extents low, in those two
+ways. One thread could not do both: the second thread waits for changes under way, and those changes may be waiting for
+the first thread.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class LogManager:
         fs: MirrorFileSystem,
         path: Path,
         mirror: bytes,
-        tell: Callable[[DataEvent], None],
+        report: Callable[[DataEvent], None],
         failed: Callable[[str], None],
         synced: Callable[[int], None],
         *,
@@ -74,13 +74,13 @@ class LogManager:
     ) -> None:
         """Read the journal and start the threads. A missing or damaged journal means that everything may differ.
 
-        `tell` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
+        `report` gets each event that the agent must know of. `failed` gets the reason if the journal cannot be written.
         `has_unsynced_data`: the journal says "everything" only because this node has not yet synced what it received
         as secondary (`NodeJournal.mark_unsynced_data`). The other marks are still valid.
         `await_tally` numbers each sync of both disks, and calls `synced` with that number. The log forgets what was
         synced only when the agent has called `may_forget` with that number.
         """
-        self.fs, self._tell, self._failed = fs, tell, failed
+        self.fs, self._report, self._failed = fs, report, failed
         self._synced, self._sync_numbers, self._may_forget = synced, itertools.count(1), 0
         """`await_tally` numbers the syncs of both disks. `_may_forget` is the highest number given to `may_forget`."""
         self._file, bitmap = open_for_writing(path, mirror)
@@ -255,7 +255,7 @@ class LogManager:
         if events:
             self.fs.confirm(events[-1].number)
         for event in for_agent:
-            self._tell(event)
+            self._report(event)
         if is_due:
             self._wants_fewer_hot.set()
         return len(events)

@@ -110,7 +110,7 @@ class Keys:
         return _server(self.folder, tuple((each.st_ino, each.st_ctime_ns, each.st_size) for each in found))
 
     def for_data_path(self, peer: int) -> dict[str, str]:
-        """The paths of the key files and the peer's name, as fields for an order to the data path or the receiver."""
+        """The paths of the key files and the peer's name, as fields for a command to the data path or the receiver."""
         files = {"certificate": CERTIFICATE, "key": KEY, "authority": AUTHORITY}
         return {what: str(self.folder / file) for what, file in files.items()} | {"peer_name": node_name(peer)}
 

@@ -62,7 +62,7 @@ class ConnectionKind(IntEnum):
 
     @property
     def wire_name(self) -> str:
-        """The value of "kind" in the message `announce`, which tells the peer to expect a connection."""
+        """The value of "kind" in the message `announce`, after which the peer expects a connection."""
         return self.name.lower()
 
 
@@ -89,7 +89,7 @@ class MirrorPeer:
         """Number of the last control connection."""
         self.hello: Hello | None = None
         """The peer's last Hello (its role and generation) over the present connection."""
-        self.trouble = ""
+        self.failure = ""
         """For people: why the connection broke, or why the last attempt of either node to connect failed."""
         self.barred = ""
         """Why this node neither opens nor accepts connections now; "" if nothing prevents them."""
@@ -111,7 +111,7 @@ class MirrorPeer:
         if control is not None:
             _log.info("the peer is lost: %s", why)
             control.close(why)
-            self.trouble = why
+            self.failure = why
             self._post(on.PeerLost(self.session))
 
     def on_stream_end(self, code: int, why: str) -> None:
@@ -147,7 +147,7 @@ class MirrorPeer:
         if control is not self.control:
             return  # a late message of an old connection
         if "core" in message:
-            self.trouble = ""
+            self.failure = ""
             said = decode(message["core"])
             if isinstance(said, Hello):
                 self.hello = said
@@ -169,13 +169,13 @@ class MirrorPeer:
                 sock = await self.call(ConnectionKind.CONTROL, 0)
                 await self._run_session(await self._secured(sock, server=False))
             except PeerError as error:
-                self.trouble = str(error)
+                self.failure = str(error)
             except ssl.SSLError as error:
                 step = "Make sure that both nodes have keys from the same run of `farmctl mirror keygen`"
-                self.trouble = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
+                self.failure = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
                 cause = f"it does not accept this node's connection ({reason(error, 'it does not say why')})"
-                self.trouble = f"peer {self.config.peer}: {cause}. See `farmctl mirror status` there"
+                self.failure = f"peer {self.config.peer}: {cause}. See `farmctl mirror status` there"
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
 
@@ -270,9 +270,9 @@ class MirrorPeer:
             # Any program can connect. Only a caller that has sent `_MAGIC` may change the reason in the status.
             explains = self.control is None and data.startswith(_MAGIC)
             if explains and not has_left:
-                self.trouble = f"a connection from {caller} was refused: {why}"
-            elif explains and not self.trouble:  # An earlier reason says more: keep it.
-                self.trouble = f"a connection from {caller} ended: {_BROKE_OFF}"
+                self.failure = f"a connection from {caller} was refused: {why}"
+            elif explains and not self.failure:  # An earlier reason says more: keep it.
+                self.failure = f"a connection from {caller} ended: {_BROKE_OFF}"
             sock.close()
 
     async def _secured(self, sock: socket.socket, *, server: bool) -> Control:

@@ -156,7 +156,7 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 def note_bypass(folder: Path, path: Path | str = "") -> None:
     """Set the flag BYPASSED for the directory `path` ("" if it is unknown).
 
-    The flag tells the next agent of the bypass, even if the programs that used the directory have ended by then.
+    The flag notifies the next agent of the bypass, even if the programs that used the directory have ended by then.
     """
     with suppress(OSError):  # The disk of `folder` has failed. The caller's own error matters more.
         if not (flag := FlagFile(folder / BYPASSED)).is_set:

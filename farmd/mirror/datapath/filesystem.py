@@ -374,8 +374,8 @@ def receive(
     Returns an errno and a reason, or 0 and "" if nothing failed.
 
     A change to a file that `excluded` names ends the stream. If this node's disk fails a write, the flag `untrusted` is
-    set in `receiver_folder` before the primary is told. The file `before` there holds this node's record from before
-    the last resync. A change makes that record untrue, so the receiver empties the file before its first change.
+    set in `receiver_folder` before the primary is notified. The file `before` there holds this node's record from
+    before the last resync. A change makes that record untrue, so the receiver empties the file before its first change.
 
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """

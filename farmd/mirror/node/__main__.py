@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.mirror.node FOLDER` runs a mirror's agent until an order or SIGTERM stops it.
+"""`python -m farmd.mirror.node FOLDER` runs a mirror's agent until a request or SIGTERM stops it.
 
 FOLDER holds the node's `mirror.toml`. A primary first resigns, or steps down. The log goes to standard error.
 """
@@ -21,8 +21,8 @@ from farmd.config.mirror.reader import SOCKET, WANTED, load
 from farmd.mirror.datapath.covers import close_copies_on_failure
 from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.arbitration.addresses import AddressWatch
-from farmd.mirror.node.calls import ORDER_S, AgentCalls
+from farmd.mirror.node.arbitration.addresses import AddressMonitor
+from farmd.mirror.node.calls import REQUEST_S, AgentCalls
 from farmd.mirror.node.local import absence
 from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.layout import take_next_layout
@@ -52,7 +52,7 @@ async def _run(folder: Path) -> None:
     server.missed.extend(shutdown.take_last_events(folder))
     await server.start()
     agent.on_event = server.publish
-    watching = AddressWatch(agent, folder).run(), watch_for_hanging_disk(agent), watch_for_hanging_receiver(agent)
+    watching = AddressMonitor(agent, folder).run(), watch_for_hanging_disk(agent), watch_for_hanging_receiver(agent)
     watches = [asyncio.create_task(each) for each in watching]
     await ended.wait()
     for watch in watches:
@@ -80,7 +80,7 @@ async def _stop_by_signal(agent: Agent) -> None:
     # systemd stops a module's services before its mirror (`After=`). Waiting for other services delays the failover.
     if not has_module:
         await shutdown.wait_for_other_services(lambda: agent.primary.is_mounted)
-    await agent.order(Stop(), ORDER_S)
+    await agent.submit(Stop(), REQUEST_S)
 
 
 def main() -> int:

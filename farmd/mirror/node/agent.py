@@ -46,7 +46,7 @@ from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
 from farmd.mirror.node.local.snapshot import CopySnapshot
-from farmd.mirror.node.monitors.no_primary import PrimaryWatch
+from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.node.monitors.programs import who_is_cut_off
 from farmd.mirror.node.monitors.promotion_times import PromotionTimes
@@ -90,9 +90,9 @@ class Agent:
         self.post = self._queue.put_nowait
         self._urgent: on.MirrorInput | None = None
         """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
-        Otherwise an order to promote could come first, and the core would refuse an unchanged copy as half-synced."""
-        self._orders: dict[int, tuple[MirrorRequest, asyncio.Future[None]]] = {}
-        """By `id(order)`: the order, and the future on which the caller of `order` waits."""
+        Otherwise a request to promote could come first, and the core would refuse an unchanged copy as half-synced."""
+        self._requests: dict[int, tuple[MirrorRequest, asyncio.Future[None]]] = {}
+        """By `id(request)`: the request, and the future on which the caller of `submit` waits."""
         self._tasks = Tasks(self._task_failed)
         """Tasks that are cancelled only when the agent stops."""
         self._connection_tasks = Tasks(self._task_failed)
@@ -106,7 +106,7 @@ class Agent:
         self.peer = MirrorPeer(config, keys, self.post)
         self.old_application = OldApplication(self.peer)
         self.failover = FailoverCheck(self)
-        self._primary_watch = PrimaryWatch(self)
+        self._primary_monitor = PrimaryMonitor(self)
         self.questions = ArbiterQuestions(self)
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
@@ -123,7 +123,7 @@ class Agent:
         self.resync.last_verify.on_finding = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
-            self.resync, self.primary, self.post, self._connection_tasks, self.order, self._epoch
+            self.resync, self.primary, self.post, self._connection_tasks, self.submit, self._epoch
         )
         settings = core_settings(config, has_module=config.has_module(folder))
         self.core = MirrorCore(settings, files.record.record, lambda: random.SystemRandom().randrange(1, 1 << 64))
@@ -134,7 +134,7 @@ class Agent:
         self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
 
     async def run(self) -> None:
-        """After `prepare`: run until an order stops the agent. Then answer the orders that still wait."""
+        """After `prepare`: run until a request stops the agent. Then answer the requests that still wait."""
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
         self.failover.former_arbiters.note_current(self.config.arbiter, self.core.record.generation)
@@ -158,9 +158,9 @@ class Agent:
             self.files.record.close()
             covers.close_copies(self.folder)
         stopped = AGENT_STOPPED.error()
-        for order, _ in self._orders.values():
+        for request, _ in self._requests.values():
             self._answer_request(
-                do.RequestDone(order) if isinstance(order, Stop) else do.RequestRefused(order, stopped)
+                do.RequestDone(request) if isinstance(request, Stop) else do.RequestRefused(request, stopped)
             )
 
     # ---- the loop ----
@@ -175,7 +175,7 @@ class Agent:
         if isinstance(event, on.PeerConnected):
             self.questions.end_delay()
             self.failover.notify_peer()
-            # Tell the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
+            # Send the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
         if isinstance(event, on.CopyTouched):
@@ -184,7 +184,7 @@ class Agent:
             await self._lose_peer(event)
         else:
             await self._carry_out_all(self.core.handle(boot_ns(), event) if event else self.core.tick(boot_ns()))
-        self._primary_watch.note(event)
+        self._primary_monitor.note(event)
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
         # First end all work for that connection. A new connection may exist already: the core hears of it later.
@@ -262,7 +262,7 @@ class Agent:
     # ---- what commands do: the record ----
 
     async def _recover(self) -> None:
-        """At the start: sync the copy, and tell the core whether the activity log can be trusted."""
+        """At the start: sync the copy, and report to the core whether the activity log can be trusted."""
         await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
         if self.journal.bypassed:  # Before the core writes a record.
             self.own_files.note_stray_writes(self.files.record.written_ns)
@@ -315,8 +315,8 @@ class Agent:
     async def _start_receiving(self, command: do.StartReceiving) -> None:
         """If this takes long, refuse the resync: the primary waits twice `peer_timeout_s`, and then tries again."""
         has_snapshot = await self.snapshot.make(command.before)
-        self.secondary.hindrance = await self.own_files.set_aside(self.config.peer_timeout_s)
-        self.secondary.receiving = has_snapshot and not self.secondary.hindrance
+        self.secondary.why_not_receiving = await self.own_files.set_aside(self.config.peer_timeout_s)
+        self.secondary.receiving = has_snapshot and not self.secondary.why_not_receiving
 
     def _emit_set_aside(self, path: str, place: Path) -> None:
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
@@ -405,36 +405,36 @@ class Agent:
         self.resync.delete_memos()
         sync_folder(self.folder / disk.RECEIVER_FOLDER)
 
-    # ---- orders, and events for farmd ----
+    # ---- requests, and events for farmd ----
 
-    async def order(self, order: MirrorRequest, timeout_s: float) -> None:
-        """Have the core carry out `order`. Raises its refusal, or TimedOut. A timeout does not cancel the order."""
-        if isinstance(order, GiveUp) and self.own_files.trouble:  # Only these files keep the resync from beginning.
+    async def submit(self, request: MirrorRequest, timeout_s: float) -> None:
+        """Have the core carry out `request`. Raises its refusal, or TimedOut. A timeout does not cancel the request."""
+        if isinstance(request, GiveUp) and self.own_files.finding:  # Only these files keep the resync from beginning.
             self.own_files.forget()
             return
         answer = asyncio.get_running_loop().create_future()
-        self._orders[id(order)] = order, answer
-        self.post(on.Requested(order))
-        self.promotion_times.begin(order)
+        self._requests[id(request)] = request, answer
+        self.post(on.Requested(request))
+        self.promotion_times.begin(request)
         try:
             async with asyncio.timeout(timeout_s):
                 await answer
         except TimeoutError as error:
             if (silence := self.questions.error_while_claiming()) is not None:
                 raise silence from error
-            name = type(order).__name__.lower().removesuffix("request")
+            name = type(request).__name__.lower().removesuffix("request")
             raise COMMAND_TIMED_OUT.error(command=name, timeout_s=timeout_s, trouble=self.failure) from error
         finally:
-            del self._orders[id(order)]
+            del self._requests[id(request)]
 
     def _answer_request(self, command: do.RequestDone | do.RequestRefused) -> None:
-        order = command.order
-        mount_error = self._mount_error if isinstance(order, Promote) else None
+        request = command.request
+        mount_error = self._mount_error if isinstance(request, Promote) else None
         error = command.error if isinstance(command, do.RequestRefused) else mount_error
-        self.promotion_times.end(order, error)
-        _, answer = self._orders.get(id(order), (order, None))
+        self.promotion_times.end(request, error)
+        _, answer = self._requests.get(id(request), (request, None))
         if answer is None or answer.done():
-            return  # The agent or the core gave this order itself, or the caller no longer waits.
+            return  # The agent or the core gave this request itself, or the caller no longer waits.
         if error is not None:
             answer.set_exception(error)
         else:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers the calls to a mirror's agent: for its status, and with orders of `farmctl mirror` or for a module."""
+"""Answers the calls to a mirror's agent: for its status, and with requests of `farmctl mirror` or for a module."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ from farmd.mirror.protocol.state import MirrorPhase
 from farmd.mirror.resync.checksum import PassMode
 from farmd.model.agent_status import PromotionAdvice
 
-ORDER_S = 40.0
-"""Seconds for which a caller waits until the core has carried out an order."""
+REQUEST_S = 40.0
+"""Seconds for which a caller waits until the core has carried out a request."""
 _PACK_S = 20.0
 """Seconds that a promotion waits while the directory's files are copied into the image."""
 _WAIT_FOR_PEER_S = 3.0
@@ -69,9 +69,9 @@ class AgentCalls:
         agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        """Answer `status` or `is-replaced`, or carry out an `order` (`verb`, `body`).
+        """Answer `status` or `is-replaced`, or carry out a request (the call `order`, with `verb`, `body`).
 
-        On a secondary, `pause` pauses the stream for `ms` milliseconds, and `written` tells where the stream has
+        On a secondary, `pause` pauses the stream for `ms` milliseconds, and `written` reports where the stream has
         changed the files. Only `trial`, the test start of an application, makes these two calls. Raises FarmError.
         """
         if what == "status":
@@ -79,8 +79,8 @@ class AgentCalls:
         if what == "is-replaced":
             return {"data": await (self._has_peer_claimed() if arguments.get("by_register") else self._is_replaced())}
         if what == "order":
-            # `by_itself`: farmd gave the order for a module. That order never expires: a late failover still helps.
-            until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + ORDER_S
+            # `by_itself`: farmd gave the request for a module. That request never expires: a late failover still helps.
+            until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + REQUEST_S
             return {"data": await self._carry_out(arguments["verb"], arguments["body"], until_s)}
         if what == "pause":
             await self._agent.secondary.pause(int(arguments["ms"]))
@@ -130,7 +130,7 @@ class AgentCalls:
         if verb in ("verify", "diff"):
             agent, repair = self._agent, bool(body.get("repair"))
             connected = agent.peer.control is not None
-            job = await agent.comparisons.begin(PassMode[verb.upper()], ORDER_S, connected=connected, repair=repair)
+            job = await agent.comparisons.begin(PassMode[verb.upper()], REQUEST_S, connected=connected, repair=repair)
             return {"text": f"{verb} has begun", "job": job.number}
         if verb == "resync" and "rate_bytes_s" in body:
             return await self._limit(body["rate_bytes_s"])
@@ -152,7 +152,7 @@ class AgentCalls:
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
     async def _change(self, verb: str, body: Message) -> Message | None:
-        """Carry out a step of `farmctl module change`; None if the order is no such step."""
+        """Carry out a step of `farmctl module change`; None if the request is no such step."""
         if verb == "check-change":
             await changing.refuse_without_arbiter(self._agent)
         elif verb == "grow" and "image_bytes" in body:
@@ -165,40 +165,40 @@ class AgentCalls:
         return {"text": "done"}
 
     async def _give_to_core(self, verb: str, body: Message, until_s: float) -> Message:
-        """Check the order, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""
-        agent, order = self._agent, self._order(verb, body)
-        if isinstance(order, Demote | Stop):
+        """Check the request, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""
+        agent, request = self._agent, self._request_for(verb, body)
+        if isinstance(request, Demote | Stop):
             await self._refuse_if_nobody_would_serve(verb, body)
-            if agent.hanging_disk and agent.primary.data_path_pid and not order.force:
+            if agent.hanging_disk and agent.primary.data_path_pid and not request.force:
                 raise WAITS_FOR_DISK.error(verb=verb, cause=agent.hanging_disk)
             if not body.get("force"):
                 await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
-        if isinstance(order, Promote):
-            order = await self._prepared(order, force=bool(body.get("force")))
-            # farmd tries a module's refused promotion again and again. A person's order must not fail because of that.
-            for _ in range(round(_CLAIM_S / _POLL_S) if order.by_person else 0):
+        if isinstance(request, Promote):
+            request = await self._prepared(request, force=bool(body.get("force")))
+            # farmd tries a module's refused promotion again and again. A person's request must not fail for that.
+            for _ in range(round(_CLAIM_S / _POLL_S) if request.by_person else 0):
                 if agent.core.phase is not MirrorPhase.CLAIMING:
                     break
                 await asyncio.sleep(_POLL_S)
         was_primary, served = agent.core.phase is MirrorPhase.PRIMARY, bool(agent.primary.data_path_pid)
-        if isinstance(order, ResyncRequest) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
+        if isinstance(request, ResyncRequest) and was_primary and (cause := why_shut_down(agent.config, agent.folder)):
             raise REPLICA_UNREADABLE.error(verb=verb, cause=cause)
         if time.monotonic() > until_s:
-            raise PREPARATION_TIMED_OUT.error(verb=verb, within_s=ORDER_S)
-        done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(order, GiveUp) else _DONE[verb]
+            raise PREPARATION_TIMED_OUT.error(verb=verb, within_s=REQUEST_S)
+        done = _GIVEN_UP + self._warning_of_giving_up() if isinstance(request, GiveUp) else _DONE[verb]
         try:
-            await agent.order(order, ORDER_S)
+            await agent.submit(request, REQUEST_S)
         except Refused as refusal:
             if verb == "demote" and was_primary and agent.stepped_down:  # for example, its disk failed the last sync
                 return {"text": agent.stepped_down}
             raise await self._with_last_write(refusal) from None
-        if isinstance(order, ResyncRequest):  # Else the status would blame this resync for earlier failures.
+        if isinstance(request, ResyncRequest):  # Else the status would blame this resync for earlier failures.
             agent.failure = None
             agent.resync.forget_failures()
-        if isinstance(order, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
+        if isinstance(request, Demote | Stop) and served and agent.hanging_disk and agent.stepped_down:
             return {"text": f"{_DONE[verb]}, without waiting for its disk: {_MAY_LACK}"}
-        if isinstance(order, Promote) and was_primary:  # Add the status: this primary's writes may be suspended.
+        if isinstance(request, Promote) and was_primary:  # Add the status: this primary's writes may be suspended.
             return {"text": f"this node is primary already: {agent.core.status().why}"}
         return {"text": done}
 
@@ -217,7 +217,7 @@ class AgentCalls:
         return reworded(refusal, cause=cause)
 
     def _warning_of_giving_up(self) -> str:
-        """A line that says how to undo the order, if this copy is the better one; else ""."""
+        """A line that says how to undo the request, if this copy is the better one; else ""."""
         theirs, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
         word = (Accept.FIRST if self._agent.config.arbiter == "operator" else Accept.STALE).word
         if theirs is None and record.consistent and record.peer_stale:
@@ -227,37 +227,37 @@ class AgentCalls:
         return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was", word)
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
-        """Raise Refused if nobody would be primary after the order, because the peer's claim would fail.
+        """Raise Refused if nobody would be primary after the request, because the peer's claim would fail.
 
         Only `swap` on a primary and `stop` on a secondary are checked. A `stop` passes if it has `force` or
         `for_removal`. farmd sets `for_removal` when it removes a module. A `swap` passes while this disk hangs.
         """
         agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
-        # Check during a resync, too: the resync may end before the core gets the order.
+        # Check during a resync, too: the resync may end before the core gets the request.
         if verb == "swap" and agent.core.phase is MirrorPhase.PRIMARY and not agent.hanging_disk:
             await agent.failover.refuse_swap()
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
             await agent.failover.refuse_stop()
 
-    async def _prepared(self, order: Promote, *, force: bool) -> Promote:
+    async def _prepared(self, request: Promote, *, force: bool) -> Promote:
         """Do what a promotion needs before the core decides. Raises FarmError to refuse the promotion."""
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
         await agent.primary.keep_covered()
-        if order.by_person and order.accept is Accept.NOTHING:
+        if request.by_person and request.accept is Accept.NOTHING:
             await self._wait_for_first_hello()
         await self._wait_for_peer_or_its_loss()
         peer_is_primary = agent.peer.hello is not None and agent.peer.hello.primary  # Then the core refuses.
         if not (agent.primary.is_mounted or agent.hanging_disk):  # With a hanging disk the core refuses.
             await asyncio.to_thread(refuse_read_only, agent.config, agent.folder, peer_is_primary=peer_is_primary)
-        if order.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
+        if request.accept is Accept.NOTHING and agent.core.record.consistent and not peer_is_primary:
             agent.failover.refuse_promotion()
         # Beside a blank peer there is no primary to end, and a new mirror's register may still be starting.
         is_peer_blank = agent.peer.hello is not None and agent.peer.hello.generation == BLANK
-        if order.accept >= Accept.STALE and agent.core.phase is MirrorPhase.WAITING and not is_peer_blank:
+        if request.accept >= Accept.STALE and agent.core.phase is MirrorPhase.WAITING and not is_peer_blank:
             await agent.failover.refuse_if_arbiter_is_silent()
-        is_first = agent.core.record.is_blank and order.accept is not Accept.NOTHING and not agent.secondary.receiving
+        is_first = agent.core.record.is_blank and request.accept is not Accept.NOTHING and not agent.secondary.receiving
         if is_first and not force:
             await agent.failover.refuse_empty_content()
         if agent.config.image_bytes and is_first:
@@ -265,10 +265,10 @@ class AgentCalls:
         if agent.core.record.is_mixed:
             await agent.snapshot.check()
         differs = agent.resync.last_verify.doubts_this_copy(agent.core.record.history)
-        order = replace(order, has_snapshot=may_restore_snapshot(agent), differs=differs)
-        if order.accept is Accept.STALE and order.has_snapshot:
+        request = replace(request, has_snapshot=may_restore_snapshot(agent), differs=differs)
+        if request.accept is Accept.STALE and request.has_snapshot:
             await agent.restore_snapshot()
-        return order
+        return request
 
     async def _pack(self) -> None:
         """Move this node's files into the image. Raises FarmError; after TimedOut the work goes on."""
@@ -303,12 +303,12 @@ class AgentCalls:
 
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
         """
-        # This call reveals a dead data path on this node, so that the core hears of it before it gets the order.
+        # This call reveals a dead data path on this node, so that the core hears of it before it gets the request.
         await self._agent.primary.stats()
         control, hello = self._agent.peer.control, self._agent.peer.hello
         if control is not None and hello is not None and hello.primary:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ORDER_S / 2):
+                async with asyncio.timeout(REQUEST_S / 2):
                     await control.wait_for_message()
 
     async def _limit(self, rate_bytes_s: object) -> Message:
@@ -318,7 +318,7 @@ class AgentCalls:
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
 
-    def _order(self, verb: str, body: dict[str, Any]) -> MirrorRequest:
+    def _request_for(self, verb: str, body: dict[str, Any]) -> MirrorRequest:
         match verb:
             case "promote":
                 word = str(body.get("accept", "nothing")).upper()
@@ -329,7 +329,7 @@ class AgentCalls:
             case "demote" | "swap" | "stop":
                 # `force` means two things: go on although programs use the files, and go on although the disk hangs.
                 # With `lossless` it means only the first. `_hand_over` sets `lossless`, and so does farmd when it
-                # orders a swap or demote for a module.
+                # asks for a swap or demote for a module.
                 force = bool(body.get("force")) and not body.get("lossless")
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":
@@ -344,7 +344,7 @@ class AgentCalls:
 
 
 _HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
-"""For each of these orders, the message that asks the peer to hand over."""
+"""For each of these requests, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (
@@ -369,7 +369,7 @@ _DONE = {
     "verify": "",
     "diff": "",
 }
-"""Each order, and the text that says it is done. `verify` and `diff` have no text: they are answered as they begin.
+"""Each request, and the text that says it is done. `verify` and `diff` have no text: they are answered as they begin.
 
-The orders from `peer-gone` to `ask-if-idle` are not verbs of `farmctl mirror`. farmd gives them for a module.
+The requests from `peer-gone` to `ask-if-idle` are not verbs of `farmctl mirror`. farmd gives them for a module.
 """

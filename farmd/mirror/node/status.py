@@ -86,7 +86,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "why": why.text,
         "promotion_advice": why.advice,
         "barred": bool(agent.peer.barred),
-        **_troubles(agent, in_sync=in_sync, connected=status.connected),
+        **_findings(agent, in_sync=in_sync, connected=status.connected),
         "generation": str(status.record.generation),
         "consistent": status.record.consistent,
         "uptodate": status.record.consistent,
@@ -139,7 +139,7 @@ def may_restore_snapshot(agent: Agent) -> bool:
 
 
 def _peer_may_serve(agent: Agent) -> bool:
-    """The peer is connected, and is primary or has not told its role yet."""
+    """The peer is connected, and is primary or has not reported its role yet."""
     return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
 
 
@@ -159,16 +159,16 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
     is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
     if is_secondary and why_unwritable(agent.config, agent.folder):
         return Why("in sync, but its file system takes no changes")
-    if status.phase is MirrorPhase.SECONDARY and agent.failover.trouble():
+    if status.phase is MirrorPhase.SECONDARY and agent.failover.why_unready():
         return Why("in sync, but not ready for a failover")
     is_dropped = status.phase is MirrorPhase.WAITING and not (status.record.consistent or status.connected)
     if (is_dropped or status.phase is MirrorPhase.TARGET) and why_unwritable(agent.config, agent.folder):
-        # Each resync that fails ends the connection. The core would tell of progress, or of a peer that is down.
+        # Each resync that fails ends the connection. The core would report progress, or a peer that is down.
         return Why("this copy cannot be brought up to date until its file system is repaired")
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
     if doubt is None:
-        if status.may_promote_either and agent.failover.trouble():
+        if status.may_promote_either and agent.failover.why_unready():
             last = status.record.history[-1].node
             return Why(f"nobody is primary; promote node {last}, which was primary last", PromotionAdvice.PLAIN)
         may_restore = agent.core.record.is_mixed and agent.snapshot.record is not None
@@ -211,18 +211,18 @@ def _how_to_choose(agent: Agent) -> str:
     )
 
 
-def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
-    of_disk = _disk_trouble(agent, in_sync=in_sync)
-    differences = agent.resync.last_verify.trouble(in_sync=in_sync)
+def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
+    of_disk = _disk_finding(agent, in_sync=in_sync)
+    differences = agent.resync.last_verify.in_words(in_sync=in_sync)
     of_data = [
         _lack_of_room(agent),
-        agent.own_files.trouble,
-        _secondarys_disk_trouble(agent, in_sync=in_sync),
+        agent.own_files.finding,
+        _secondarys_disk_finding(agent, in_sync=in_sync),
         REPLICAS_DIFFER(cause=differences) if differences else None,
     ]
     # While a promotion waits for the arbiter, `agent.failure` already says that the arbiter is silent.
-    unready = "" if agent.questions.error_while_claiming() else agent.failover.trouble()
-    first = of_disk or _trouble(agent, connected=connected)
+    unready = "" if agent.questions.error_while_claiming() else agent.failover.why_unready()
+    first = of_disk or _last_failure(agent, connected=connected)
     findings = [one for one in (first, *of_data, FAILOVER_NOT_READY(cause=unready) if unready else None) if one]
     return {
         "trouble": ". Also, ".join(map(str, findings)),
@@ -235,10 +235,10 @@ def _troubles(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     }
 
 
-def _trouble(agent: Agent, *, connected: bool) -> Finding | None:
+def _last_failure(agent: Agent, *, connected: bool) -> Finding | None:
     """What went wrong last. A node that has stepped down also says why, and what to do now."""
     if not agent.stepped_down:
-        return agent.failure or (PEER_LOST(cause=agent.peer.trouble) if agent.peer.trouble else None)
+        return agent.failure or (PEER_LOST(cause=agent.peer.failure) if agent.peer.failure else None)
     status, kind = agent.core.status(), STEPPED_DOWN_EITHER
     if not connected:
         kind = STEPPED_DOWN_ALONE
@@ -251,7 +251,7 @@ def _trouble(agent: Agent, *, connected: bool) -> Finding | None:
     return kind(cause=agent.stepped_down, failure=agent.failure, other=agent.config.other, is_touched=status.is_touched)
 
 
-def _disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
+def _disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
     """What is wrong with this node's disks now, or else that the peer's disk hangs."""
     if agent.hanging_disk:
         return _hanging_disk(agent, in_sync=in_sync)
@@ -279,7 +279,7 @@ def _lack_of_room(agent: Agent) -> Finding | None:
     return None
 
 
-def _secondarys_disk_trouble(agent: Agent, *, in_sync: bool) -> Finding | None:
+def _secondarys_disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
     """Why the secondary's disk takes no writes."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
     if is_primary and agent.failover.is_peer_copy_unwritable:
@@ -331,7 +331,7 @@ def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
     hello = agent.peer.hello
     return {
         "connected": connected,
-        "trouble": agent.peer.trouble,
+        "trouble": agent.peer.failure,
         "address": agent.config.peer,
         "primary": hello.primary if hello else None,
         "consistent": hello.consistent if hello else None,
@@ -345,7 +345,7 @@ def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
 
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
-    """Tell people whether a half-synced copy has a snapshot of its last consistent state."""
+    """Say whether a half-synced copy has a snapshot of its last consistent state."""
     if not agent.core.record.is_mixed:
         return ""
     if (kept := agent.snapshot.record) is not None:

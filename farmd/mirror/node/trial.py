@@ -109,11 +109,11 @@ def _run_trial(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
         request = request_line("run", 1, {"sandbox": asdict(sandbox)})
         ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
-    told = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
-    if isinstance(told, FarmError):
-        raise told
+    answer = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
+    if isinstance(answer, FarmError):
+        raise answer
     said = words[-1].strip()[:_MOST_CHARACTERS]
-    return {"good": told["status"] == 0, "seconds": told["seconds"], "said": said, "paused_ms": paused_ms}
+    return {"good": answer["status"] == 0, "seconds": answer["seconds"], "said": said, "paused_ms": paused_ms}
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
@@ -127,7 +127,7 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
 
 
 class _WrittenPieces:
-    """Tells the clone of an image which *pieces* (ranges of 64 KiB) the stream has written."""
+    """Reports to the clone of an image which *pieces* (ranges of 64 KiB) the stream has written."""
 
     def __init__(self, line: Line, clone: DirectoryClone) -> None:
         self._line, self._clone = line, clone
@@ -137,12 +137,12 @@ class _WrittenPieces:
     async def fetch(self) -> None:
         """Get the written pieces from the agent for the clone. Call this before each round. Raises FarmError."""
         while isinstance(self._clone, ImageClone) and not self._clone.shares:
-            told = (await self._line.ask("written"))["data"]
-            if self._writers_begun not in (None, told["turn"]):
+            answer = (await self._line.ask("written"))["data"]
+            if self._writers_begun not in (None, answer["turn"]):
                 raise CLONE_CHANGED.error()
-            self._writers_begun = told["turn"]
-            self._clone.written.update(told["pieces"])
-            if len(told["pieces"]) < MOST_PIECES:
+            self._writers_begun = answer["turn"]
+            self._clone.written.update(answer["pieces"])
+            if len(answer["pieces"]) < MOST_PIECES:
                 return
 
 

@@ -5,12 +5,12 @@ A child does one of two jobs: it mounts the directory (`mounting`), or it is con
 unconfined child never applies a peer's changes. The child that mounts does read the peer's acknowledgements, and its
 answers in a resync. This module has nothing to do with the data path's *workers*, which are threads.
 
-FD is one end of a socket pair; the agent has the other end. Orders, answers and events are the lines of
-`farmd.base.net.rpc_format`. Some orders bring descriptors. If the agent closes its end, the child unmounts by force and
-exits.
+FD is one end of a socket pair; the agent has the other end. Commands, answers and events are the lines of
+`farmd.base.net.rpc_format`. Some commands bring descriptors. If the agent closes its end, the child unmounts by force
+and exits.
 
-An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So orders and
-events only grow: no field goes away or changes its meaning, and a new one has a default.
+An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So commands
+and events only grow: no field goes away or changes its meaning, and a new one has a default.
 """
 
 from __future__ import annotations
@@ -40,26 +40,26 @@ _NAME = "the mirror's child process"
 _PR_SET_IO_FLUSHER = 57
 _READ_BYTES = 1 << 16
 _MOST_FDS = 4
-"""No order brings more descriptors."""
+"""No command brings more descriptors."""
 
 
 class ChildLoop:
-    """Carries out the agent's orders one by one."""
+    """Carries out the agent's commands one by one."""
 
     def __init__(self, control: socket.socket) -> None:
         self._control, self._lock = control, threading.Lock()
         self._mounting, self._receiving = Mounting(self._report), Receiving(self._report)
-        self._orders = self._mounting.orders | self._receiving.orders
+        self._commands = self._mounting.commands | self._receiving.commands
 
     def run(self) -> None:
-        """Carry out orders until the agent is gone."""
-        for order, fds in self._read_orders():
-            self._send(answer_line(order["n"], self._carry_out(order, fds)))
+        """Carry out commands until the agent is gone."""
+        for command, fds in self._read_commands():
+            self._send(answer_line(command["n"], self._carry_out(command, fds)))
         self._mounting.stop()
         self._receiving.stop()
 
-    def _read_orders(self) -> Iterator[tuple[Message, list[int]]]:
-        """Yield each order with its descriptors. The descriptors arrive with the order's first byte, never later."""
+    def _read_commands(self) -> Iterator[tuple[Message, list[int]]]:
+        """Yield each command with its descriptors. They arrive with the command's first byte, never later."""
         unread, fds = b"", list[int]()
         while True:
             try:
@@ -70,18 +70,18 @@ class ChildLoop:
                 return
             fds += more_fds
             *lines, unread = (unread + data).split(b"\n")
-            for order in map(json.loads, lines):
-                count = order.get("fds", 0)
+            for command in map(json.loads, lines):
+                count = command.get("fds", 0)
                 own, fds = fds[:count], fds[count:]
-                yield order, own
+                yield command, own
 
-    def _carry_out(self, order: Message, fds: list[int]) -> Message | FarmError:
+    def _carry_out(self, command: Message, fds: list[int]) -> Message | FarmError:
         try:
-            return self._orders[order["ask"]](order, fds) or {}
+            return self._commands[command["ask"]](command, fds) or {}
         except FarmError as error:
             return error
         except (LookupError, ValueError, OSError) as error:
-            return DATA_PATH_FAILED.error(process=_NAME, verb=order["ask"], cause=repr(error), remedy=SEE_LOG)
+            return DATA_PATH_FAILED.error(process=_NAME, verb=command["ask"], cause=repr(error), remedy=SEE_LOG)
         finally:
             for fd in fds:
                 os.close(fd)

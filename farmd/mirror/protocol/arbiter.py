@@ -87,13 +87,13 @@ def decide(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
     return RegisterAnswer(False, register)
 
 
-def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, ordered: bool) -> RegisterAnswer:
+def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, requested: bool) -> RegisterAnswer:
     """Decide on a claim of `node` by that node's own register.
 
-    `ordered`: the claim carries out an order to promote, or the peer's handover. Either says that the other node is not
-    primary. Without `ordered`, only a node that is primary already may change the register.
+    `requested`: the claim carries out a request to promote, or the peer's handover. Either says that the other node is
+    not primary. Without `requested`, only a node that is primary already may change the register.
     """
-    if register.generation != claim.new and not ordered and claim.reason is not ClaimReason.ALONE:
+    if register.generation != claim.new and not requested and claim.reason is not ClaimReason.ALONE:
         return RegisterAnswer(False, register)
     return decide(register, claim, node)
 

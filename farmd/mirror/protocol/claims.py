@@ -52,7 +52,7 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
         return
     state.claim_at_ns = now_ns + state.settings.claim_retry_ns
     if _wants_register(state):
-        state.out.append(ClaimRegister(state.record.claim, ordered=state.promotion is not None))
+        state.out.append(ClaimRegister(state.record.claim, requested=state.promotion is not None))
     else:
         # Sending the old claim again could succeed and lock out the peer, whose copy may be newer.
         state.out.append(ReadRegister())
@@ -100,7 +100,7 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """The arbiter told what its register holds. If the register has changed, that shows how the open claim ended.
+    """The arbiter has reported what its register holds. If that has changed, it shows how the open claim ended.
 
     A node that wants the register waits for the answer to its claim instead. If it did not wait: 1. the
     node reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant,
@@ -118,7 +118,7 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
 def _is_overruled(state: MirrorState, register: Register) -> bool:
     """Whether this primary goes on alone although the peer was promoted, as with `--accept stale`.
 
-    Such a primary makes no claim, so no denial tells it that the peer has taken over.
+    Such a primary makes no claim, so no denial shows it that the peer has taken over.
     """
     mine, found = state.record.generation, register.generation
     is_alone = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE
@@ -148,7 +148,7 @@ def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Regist
 
 
 def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim `register` with a new generation. During a resync do nothing: `AddressWatch` repeats its event.
+    """Claim `register` with a new generation. During a resync do nothing: `AddressMonitor` repeats its event.
 
     A primary with a peer first waits until the peer confirms that it is still secondary. The peer may have taken over,
     and this register would not show it.
@@ -219,7 +219,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     if state.phase is MirrorPhase.PRIMARY and state.can_peer_take_over:
         state.set_gate(AckGate.CLOSED)
         state.out.append(StopServing(when_idle=False))
-        # Tell the peer first: the record may be on the disk that failed.
+        # Notify the peer first: the record may be on the disk that failed.
         state.send(Resigned(state.record.generation, handover=True))
         state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
         state.persist(consistent=False, was_primary=False)
@@ -230,7 +230,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
         unfit = "cannot write" if state.peer_sync is PeerSync.SYNCED else "is not in sync"
         stays = f". This node stays primary: {state.peer_name} {unfit}" * (state.phase is MirrorPhase.PRIMARY)
         state.publish(MirrorEventType.DISK_FAILED, text + stays, cause=cause)
-    # An order to resync from before the failure must not overwrite the peer's good copy.
+    # A request to resync from before the failure must not overwrite the peer's good copy.
     state.disk_failed, state.is_resync_forced = True, False
 
 

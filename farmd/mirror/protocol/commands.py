@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the core tells its agent (`farmd.mirror.node`) to do.
+"""What the core commands its agent (`farmd.mirror.node`) to do.
 
 The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
 on return" is on the disk before the next command begins. A command that names an event for its end
@@ -40,8 +40,8 @@ class ClaimRegister:
     """Send a claim to the arbiter. Event: ClaimAnswered, or none."""
 
     claim: Claim
-    ordered: bool
-    """The claim carries out an order to promote, or the peer's handover: see `arbiter.decide_by_operator`."""
+    requested: bool
+    """The claim carries out a request to promote, or the peer's handover: see `arbiter.decide_by_operator`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,16 +228,16 @@ class PublishEvent:
 
 @dataclass(frozen=True, slots=True)
 class RequestDone:
-    """The order is carried out."""
+    """The request is carried out."""
 
-    order: MirrorRequest
+    request: MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)
 class RequestRefused:
-    """The order was refused. The error says why and what to do."""
+    """The request was refused. The error says why and what to do."""
 
-    order: MirrorRequest
+    request: MirrorRequest
     error: FarmError
 
 

@@ -25,7 +25,7 @@ if the administrator promotes the right node.
 1. *Record.* Each node keeps durably: the generation of its data, whether its copy is consistent, an open claim, the
    bases of its activity log (rule 9), its history, and its tally (rule 10).
 2. *Start.* A node becomes primary only if its copy is consistent, the register names its generation, and the arbiter
-   grants its claim of a new generation. Only an order with `--accept` overrules this.
+   grants its claim of a new generation. Only a request with `--accept` overrules this.
 3. *Alone.* A primary that loses its peer acknowledges nothing until the arbiter has granted a new claim. Before the
    node sends the claim, it records that the peer may be stale. If the claim is denied, the other node may have taken
    over: the primary steps down at once and keeps its activity log.
@@ -122,7 +122,7 @@ class MirrorCore:
             case Recovered():
                 self._on_recovered(now_ns, event.log_usable)
             case Requested():
-                execution.on_request(state, now_ns, event.order)
+                execution.on_request(state, now_ns, event.request)
             case PeerConnected():
                 self._on_connected(now_ns, event.session)
             case PeerSaid():
@@ -361,7 +361,7 @@ class MirrorCore:
     def _commands(self, now_ns: int) -> list[MirrorCommand]:
         """Finish an event or a tick, and return the collected commands. StopAgent comes last.
 
-        Before that, go on with an order to resign that was waiting, and send this node's `Hello` if it has changed.
+        Before that, go on with a request to resign that was waiting, and send this node's `Hello` if it has changed.
         """
         state = self._state
         if state.phase is not MirrorPhase.STOPPED:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent tells the core.
+"""What the agent reports to the core.
 
 `session` is the number of a control connection to the peer. The core ignores the events of earlier connections.
 """
@@ -24,9 +24,9 @@ class Recovered:
 
 @dataclass(frozen=True, slots=True)
 class Requested:
-    """The administrator, farmd or the agent itself gave an order."""
+    """The administrator, farmd or the agent itself gave a request."""
 
-    order: MirrorRequest
+    request: MirrorRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class ClaimAnswered:
 
 @dataclass(frozen=True, slots=True)
 class RegisterRead:
-    """The arbiter told what its register holds."""
+    """The arbiter has reported what its register holds."""
 
     register: Register
 

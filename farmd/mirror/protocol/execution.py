@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Carries out the `requests`, or refuses them with cause and next step.
 
-An order that is refused at once changes nothing. A promotion can also be refused after it has begun, and so can an
-order to resign (see `resigning`).
+A request that is refused at once changes nothing. A promotion can also be refused after it has begun, and so can an
+request to resign (see `resigning`).
 """
 
 from __future__ import annotations
@@ -25,35 +25,35 @@ from farmd.mirror.protocol.requests import (
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
-def on_request(state: MirrorState, now_ns: int, order: MirrorRequest) -> None:
-    """Begin to carry out the order, or refuse it."""
-    match order:
+def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
+    """Begin to carry out the request, or refuse it."""
+    match request:
         case Promote():
-            _promote(state, now_ns, order)
+            _promote(state, now_ns, request)
         case Demote() | Stop():
-            resigning.on_request(state, now_ns, order)
+            resigning.on_request(state, now_ns, request)
         case ResyncRequest():
-            _resync(state, order)
+            _resync(state, request)
         case VerifyRequest():
-            _verify(state, order)
+            _verify(state, request)
         case GiveUp():
-            _give_up(state, order)
+            _give_up(state, request)
 
 
 # ---- promote ----
 
 
-def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
-    error = _refusal(state, order)
+def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
+    error = _refusal(state, request)
     if error is not None:
-        state.refuse(order, error)
+        state.refuse(request, error)
         return
     if state.is_primary:
-        state.done(order)
+        state.done(request)
         return
-    state.promotion, state.phase = order, MirrorPhase.CLAIMING
+    state.promotion, state.phase = request, MirrorPhase.CLAIMING
     record = state.record
-    if record.claim is None and (not record.consistent or order.accept is Accept.FIRST):
+    if record.claim is None and (not record.consistent or request.accept is Accept.FIRST):
         # This copy does not fulfil rule 2 in `core`: only the administrator's word makes it the mirror's data.
         claims.claim_by_force(state, now_ns, ClaimReason.START)
     else:
@@ -62,14 +62,14 @@ def _promote(state: MirrorState, now_ns: int, order: Promote) -> None:
 
 def on_hello(state: MirrorState) -> None:
     """Refuse a promotion under way, if the peer's `Hello` shows only now that this node's server was restored."""
-    order = state.promotion
-    if order is None or state.phase is not MirrorPhase.CLAIMING:
+    request = state.promotion
+    if request is None or state.phase is not MirrorPhase.CLAIMING:
         return
-    if order.accept < Accept.STALE and state.record.consistent and state.is_restored:
+    if request.accept < Accept.STALE and state.record.consistent and state.is_restored:
         state.refuse_promotion(refusals.restored(state))
 
 
-def _refusal(state: MirrorState, order: Promote) -> FarmError | None:
+def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
     record, theirs = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
@@ -83,30 +83,30 @@ def _refusal(state: MirrorState, order: Promote) -> FarmError | None:
         return refusals.disk_hangs(state)
     if theirs is not None and theirs.primary and not state.split_brain:
         return refusals.peer_serves(state)
-    if state.handed_over and order.accept < Accept.STALE:
+    if state.handed_over and request.accept < Accept.STALE:
         return refusals.handed_over(state)
-    if state.split_brain and order.accept < Accept.STALE:
+    if state.split_brain and request.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
-        return _refusal_for_blank_copy(state, order)
-    if order.accept is Accept.FIRST:
+        return _refusal_for_blank_copy(state, request)
+    if request.accept is Accept.FIRST:
         return refusals.not_first(state)
-    if record.half_synced and order.accept < Accept.INCONSISTENT:
-        return refusals.half_synced(state, order)
-    if state.is_restored and order.accept < Accept.STALE:
+    if record.half_synced and request.accept < Accept.INCONSISTENT:
+        return refusals.half_synced(state, request)
+    if state.is_restored and request.accept < Accept.STALE:
         return refusals.restored(state)
-    if order.accept >= Accept.STALE:
+    if request.accept >= Accept.STALE:
         return None
     refusal = _refusal_by_own_register(state) if state.settings.by_operator else None
-    return refusal or (refusals.differs(state) if order.differs else _refusal_for_peers_files(state, order))
+    return refusal or (refusals.differs(state) if request.differs else _refusal_for_peers_files(state, request))
 
 
-def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> FarmError | None:
-    theirs, accept = state.peer_hello, order.accept
+def _refusal_for_blank_copy(state: MirrorState, request: Promote) -> FarmError | None:
+    theirs, accept = state.peer_hello, request.accept
     if theirs is not None and theirs.generation != BLANK:
         return refusals.peer_has_data(state) if theirs.consistent else refusals.beside_half_synced(state)
     if state.record.is_mixed:
-        return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, order)
+        return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, request)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the
     # register with `--accept stale`. Without a blank peer, that needs a copy that was given up (it has a tally), or
     # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale copy.
@@ -115,11 +115,11 @@ def _refusal_for_blank_copy(state: MirrorState, order: Promote) -> FarmError | N
     return None if may_begin else refusals.blank(state)
 
 
-def _refusal_for_peers_files(state: MirrorState, order: Promote) -> FarmError | None:
+def _refusal_for_peers_files(state: MirrorState, request: Promote) -> FarmError | None:
     """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
 
-    Also refuse a person's order if the peer is blank, but may have been the last primary: its files may be newer.
-    farmd's own order for a module passes, because the peer's disk is usually empty.
+    Also refuse a person's request if the peer is blank, but may have been the last primary: its files may be newer.
+    farmd's own request for a module passes, because the peer's disk is usually empty.
 
     In two cases this function does not refuse, although programs may have written to the peer's copy:
 
@@ -127,11 +127,11 @@ def _refusal_for_peers_files(state: MirrorState, order: Promote) -> FarmError | 
       the module down.
     - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
-    if order.by_person and state.blank_peer_may_be_newer:
+    if request.by_person and state.blank_peer_may_be_newer:
         return refusals.peer_may_have_served(state)
     if state.touched_peer is None or state.newer_peer is not None:
         return None
-    is_restart = not order.by_person and state.served_last
+    is_restart = not request.by_person and state.served_last
     return None if is_restart else refusals.peer_touched(state)
 
 
@@ -153,35 +153,35 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
 # ---- resync, verify, giving up a copy ----
 
 
-def _resync(state: MirrorState, order: ResyncRequest) -> None:
+def _resync(state: MirrorState, request: ResyncRequest) -> None:
     if state.phase is not MirrorPhase.PRIMARY:
-        state.refuse(order, refusals.wrong_role("resync", str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role("resync", str(state.phase), "Give the order to the primary."))
         return
     if state.split_brain:
-        state.refuse(order, refusals.split(state, "resync"))
+        state.refuse(request, refusals.split(state, "resync"))
         return
-    source.compare_everything(state, by_person=order.by_person)
-    state.done(order)
+    source.compare_everything(state, by_person=request.by_person)
+    state.done(request)
 
 
-def _verify(state: MirrorState, order: VerifyRequest) -> None:
+def _verify(state: MirrorState, request: VerifyRequest) -> None:
     if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED and state.session is not None:
-        state.out.append(Verify(state.session, order.repair))
-        state.done(order)
+        state.out.append(Verify(state.session, request.repair))
+        state.done(request)
         return
     if state.phase is MirrorPhase.PRIMARY:
-        state.refuse(order, refusals.not_in_sync(state, "verify"))
+        state.refuse(request, refusals.not_in_sync(state, "verify"))
     else:
-        state.refuse(order, refusals.wrong_role("verify", str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role("verify", str(state.phase), "Give the order to the primary."))
 
 
-def _give_up(state: MirrorState, order: GiveUp) -> None:
+def _give_up(state: MirrorState, request: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
         serves = "This order would discard the copy that serves now. Only if you want that, demote this node first."
         step = serves if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
         step = "It follows the primary already: nothing is to be done." if follows else step
-        state.refuse(order, refusals.wrong_role("resync --give-up", str(state.phase), step))
+        state.refuse(request, refusals.wrong_role("resync --give-up", str(state.phase), step))
         return
     state.persist(
         generation=BLANK,
@@ -193,4 +193,4 @@ def _give_up(state: MirrorState, order: GiveUp) -> None:
         gave_up_mixed=state.record.is_mixed,
     )
     state.split_brain = False
-    state.done(order)
+    state.done(request)

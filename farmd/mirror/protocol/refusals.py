@@ -2,7 +2,7 @@
 """Which refusal fits the state of a mirror, and which next step. `farmd.findings.catalogue.roles` has the kinds.
 
 The value `accept` appends `: --accept WORD` to the next step. The administrator must use that option on the node
-that refuses. So such a step must end with an order for this node, not for the peer.
+that refuses. So such a step must end with a command for this node, not for the peer.
 """
 
 from __future__ import annotations
@@ -133,9 +133,9 @@ def peer_may_have_served(state: MirrorState) -> FarmError:
     return PEER_MAY_HAVE_SERVED.error(peer=peer, accept=Accept.STALE.word)
 
 
-def half_synced(state: MirrorState, order: Promote) -> FarmError:
+def half_synced(state: MirrorState, request: Promote) -> FarmError:
     """This copy is a mixture of old and new files."""
-    kept = "; its last consistent state is kept" if order.has_snapshot else ""
+    kept = "; its last consistent state is kept" if request.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
@@ -155,7 +155,7 @@ def half_synced(state: MirrorState, order: Promote) -> FarmError:
         why=state.why_half_synced,
         kept=kept,
         remedy=step,
-        accept=(Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word,
+        accept=(Accept.STALE if request.has_snapshot else Accept.INCONSISTENT).word,
     )
 
 
@@ -217,11 +217,11 @@ def blank(state: MirrorState) -> FarmError:
     return REPLICA_IS_NEW.error(peer=state.peer_name, accept=Accept.FIRST.word)
 
 
-def given_up_mixed(state: MirrorState, order: Promote) -> FarmError:
+def given_up_mixed(state: MirrorState, request: Promote) -> FarmError:
     """This copy was given up while it was half-synced."""
-    kept = "; its last consistent state is kept" if order.has_snapshot else ""
+    kept = "; its last consistent state is kept" if request.has_snapshot else ""
     return GIVEN_UP_HALF_SYNCED.error(
-        kept=kept, peer=state.peer_name, accept=(Accept.STALE if order.has_snapshot else Accept.INCONSISTENT).word
+        kept=kept, peer=state.peer_name, accept=(Accept.STALE if request.has_snapshot else Accept.INCONSISTENT).word
     )
 
 
@@ -266,7 +266,7 @@ def disk_remedy(state: MirrorState) -> str:
 
 
 def handed_over(state: MirrorState) -> FarmError:
-    """The peer was told to take over and has not answered yet."""
+    """The peer was asked to take over and has not answered yet."""
     if state.successor_awaits_arbiter:
         return SUCCESSOR_AWAITS_ARBITER.error(peer=state.peer_name)
     return SUCCESSOR_SILENT.error(peer=state.peer_name, accept=Accept.STALE.word)
@@ -277,30 +277,30 @@ def not_handed_over(state: MirrorState) -> FarmError:
     return SUCCESSOR_LOST.error(peer=state.peer_name)
 
 
-def split(state: MirrorState, order: str) -> FarmError:
+def split(state: MirrorState, verb: str) -> FarmError:
     """Each copy may have writes that the other lacks."""
     hello = state.peer_hello or state.earlier_hello
     theirs = hello.history if hello else ()
     return (MODULE_REPLICAS_DIVERGED if state.settings.has_module else REPLICAS_DIVERGED).error(
         mirror=state.settings.name,
-        command=order,
+        command=verb,
         history=listed(state.record.history),
         peer=state.peer_name,
         peer_history=listed(theirs),
     )
 
 
-def not_in_sync(state: MirrorState, order: str) -> FarmError:
-    """The order needs a peer in sync, and this primary has none."""
+def not_in_sync(state: MirrorState, verb: str) -> FarmError:
+    """The request needs a peer in sync, and this primary has none."""
     step = "Wait for the end of the resync. `farmctl mirror status` shows its progress, or what holds it up."
     if state.peer_sync is PeerSync.NONE:
         step = "No resync runs: `farmctl mirror status` says why."
-    return wrong_role(order, f"primary, and {state.peer_name} is not up to date", step)
+    return wrong_role(verb, f"primary, and {state.peer_name} is not up to date", step)
 
 
-def wrong_role(order: str, role: str, next_step: str) -> FarmError:
-    """A node in this role cannot carry out the order."""
-    return WRONG_ROLE.error(command=order, role=role, remedy=next_step)
+def wrong_role(verb: str, role: str, next_step: str) -> FarmError:
+    """A node in this role cannot carry out the request."""
+    return WRONG_ROLE.error(command=verb, role=role, remedy=next_step)
 
 
 def listed(history: History) -> str:

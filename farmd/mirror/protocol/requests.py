@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node may be ordered to do, by the administrator, by farmd for a module, or by the node's own agent."""
+"""What a node may be asked to do, by the administrator, by farmd for a module, or by the node's own agent."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Promote:
     differs: bool = False
     """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
     by_person: bool = True
-    """False: farmd gave this order by itself, to start a module. See `execution._refusal_for_peers_files`."""
+    """False: farmd gave this request by itself, to start a module. See `execution._refusal_for_peers_files`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Demote:
     """Do not wait for a disk that hangs. The copies are then as after a crash.
 
     `--force` also lets the primary resign while programs use the directory. This field does not decide that: the agent
-    does, before it gives the order to the core (`AgentCalls._give_to_core`).
+    does, before it gives the request to the core (`AgentCalls._give_to_core`).
     """
 
 
@@ -56,9 +56,9 @@ class ResyncRequest:
     """Compare everything with the peer and send what differs, whatever the activity logs say. For a primary."""
 
     by_person: bool = True
-    """True: a person has ordered it, and so vouches for the primary's copy, even after its disk has failed.
+    """True: a person has asked for it, and so vouches for the primary's copy, even after its disk has failed.
 
-    False: the agent has ordered it after an interrupted repair. Such an order does not overrule
+    False: the agent has asked for it after an interrupted repair. Such a request does not overrule
     `source.why_no_resync`.
     """
 

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A primary resigns in the planned way: the orders `demote`, `swap` and `stop`.
+"""A primary resigns in the planned way: the requests `demote`, `swap` and `stop`.
 
 The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
-Then it resigns. If the peer is lost during a swap, the order is refused, and nobody is primary afterwards.
+Then it resigns. If the peer is lost during a swap, the request is refused, and nobody is primary afterwards.
 A `stop` does not resign if I/O is suspended, or if the node is resigning already. The primary then steps down.
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
-`stop` without `force`. Two kinds of orders get past that check: an order given before the agent noticed the hang, and
-the `Stop` that the agent gives itself on a signal. Such an order waits in `resign_request` until the disk answers. The
-primary steps down instead of waiting if an order has `force`, or once the hang has lasted for
+`stop` without `force`. Two kinds of requests get past that check: a request given before the agent noticed the hang,
+and the `Stop` that the agent gives itself on a signal. Such a request waits in `resign_request` until the disk answers.
+The primary steps down instead of waiting if a request has `force`, or once the hang has lasted for
 `MirrorConfig.handover_s`.
 
 Unlike a primary that resigns, a primary that *steps down* (`claims.step_down`) stops serving at once, and syncs no
@@ -33,45 +33,45 @@ from farmd.mirror.protocol.requests import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 
 
-def on_request(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
-    """Begin to carry out an order to demote, swap or stop, or refuse the order."""
-    if order.force and state.disk_hangs and (waiting := state.resign_request) is not None and waiting is not order:
+def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
+    """Begin to carry out a request to demote, swap or stop, or refuse the request."""
+    if request.force and state.disk_hangs and (waiting := state.resign_request) is not None and waiting is not request:
         doing = "stepping down without waiting for its disk: a later order had --force"
         state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
-        state.resign_request = order
+        state.resign_request = request
         _step_down_for_hanging_disk(state, now_ns)
-    elif isinstance(order, Stop):
-        _stop(state, now_ns, order)
+    elif isinstance(request, Stop):
+        _stop(state, now_ns, request)
     else:
-        _demote(state, now_ns, order)
+        _demote(state, now_ns, request)
 
 
-def _demote(state: MirrorState, now_ns: int, order: Demote) -> None:
-    verb = "swap" if order.handover else "demote"
-    if state.resign_request is not None and state.resign_request is not order:
+def _demote(state: MirrorState, now_ns: int, request: Demote) -> None:
+    verb = "swap" if request.handover else "demote"
+    if state.resign_request is not None and state.resign_request is not request:
         state.refuse(
-            order, refusals.wrong_role(verb, "resigning already", "Wait until this node is no longer primary.")
+            request, refusals.wrong_role(verb, "resigning already", "Wait until this node is no longer primary.")
         )
     elif state.phase is MirrorPhase.CLAIMING:
         step = "To take the promotion back, stop and start the mirror here."
-        state.refuse(order, refusals.wrong_role(verb, "waiting for the arbiter to let it become primary", step))
+        state.refuse(request, refusals.wrong_role(verb, "waiting for the arbiter to let it become primary", step))
     elif state.phase is not MirrorPhase.PRIMARY:
-        state.refuse(order, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
     elif state.io_suspended or state.record.claim is not None:
         cause = "waiting for the arbiter's answer"
-        state.refuse(order, refusals.wrong_role(verb, cause, "Bring the arbiter back, or use `stop`."))
-    elif order.handover and state.peer_sync is not PeerSync.SYNCED:
-        state.refuse(order, refusals.not_in_sync(state, verb))
+        state.refuse(request, refusals.wrong_role(verb, cause, "Bring the arbiter back, or use `stop`."))
+    elif request.handover and state.peer_sync is not PeerSync.SYNCED:
+        state.refuse(request, refusals.not_in_sync(state, verb))
     else:
-        _resign(state, now_ns, order)
+        _resign(state, now_ns, request)
 
 
-def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
+def _stop(state: MirrorState, now_ns: int, request: Stop) -> None:
     if isinstance(waiting := state.resign_request, Demote):
         verb = "swap" if waiting.handover else "demote"
         state.refuse(waiting, refusals.wrong_role(verb, "being stopped", f"See `status` on {state.peer_name}."))
     if state.phase is MirrorPhase.PRIMARY and not state.io_suspended:
-        _resign(state, now_ns, order)
+        _resign(state, now_ns, request)
         return
     if state.is_primary:
         claims.step_down(state, "it is stopped")
@@ -79,29 +79,29 @@ def _stop(state: MirrorState, now_ns: int, order: Stop) -> None:
         state.out.append(Disconnect(state.session, "this node stops"))
         state.session = None
     state.out.append(StopReceiving())
-    _halt(state, order)
+    _halt(state, request)
 
 
-def _halt(state: MirrorState, order: Stop) -> None:
+def _halt(state: MirrorState, request: Stop) -> None:
     state.phase = MirrorPhase.STOPPED
     state.claim_at_ns = state.peer_due_ns = state.step_down_at_ns = FAR_NS
-    state.done(order)
+    state.done(request)
     state.publish(MirrorEventType.STOPPED, "this node is stopped")
     state.out.append(StopAgent())
 
 
-def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
+def _resign(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
     """Stop serving. If the peer owes a `Consistent`, or a claim is open, first wait for up to `answer_ns`.
 
     Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
     and cannot be promoted.
 
-    While the disk hangs, the order waits longer than `answer_ns`; with `force` the primary steps down at once.
+    While the disk hangs, the request waits longer than `answer_ns`; with `force` the primary steps down at once.
     """
-    if state.resign_request is not order:
-        state.resign_request, state.resign_at_ns = order, now_ns + state.settings.answer_ns
+    if state.resign_request is not request:
+        state.resign_request, state.resign_at_ns = request, now_ns + state.settings.answer_ns
     waits = state.peer_sync is PeerSync.CONFIRMING or state.record.claim is not None
-    if state.disk_hangs and order.force:
+    if state.disk_hangs and request.force:
         _step_down_for_hanging_disk(state, now_ns)
     elif not state.disk_hangs and (not waits or now_ns >= state.resign_at_ns):
         state.phase = MirrorPhase.RESIGNING
@@ -111,7 +111,7 @@ def _resign(state: MirrorState, now_ns: int, order: Demote | Stop) -> None:
 def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
     """Report that the disk hangs, or that it answers again. If the hang lasts, hand over to a peer in sync.
 
-    Without such a peer the node stays primary, because only its copy may have the newest data. If an order to resign
+    Without such a peer the node stays primary, because only its copy may have the newest data. If a request to resign
     waits, the node steps down with or without such a peer.
     """
     hung, state.disk_hangs = state.disk_hangs, bool(event.cause)
@@ -128,19 +128,19 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
 
 
 def _step_down_for_hanging_disk(state: MirrorState, now_ns: int) -> None:
-    """Step down, and then tell a peer in sync. The record stays as it is: it may be on the disk that hangs."""
-    order, state.resign_request = state.resign_request, None
-    wants_handover = order is None or (isinstance(order, Demote) and order.handover)
+    """Step down, and then notify a peer in sync. The record stays as it is: it may be on the disk that hangs."""
+    request, state.resign_request = state.resign_request, None
+    wants_handover = request is None or (isinstance(request, Demote) and request.handover)
     is_synced = state.peer_sync is PeerSync.SYNCED
     why = "its disk hung" + f", so {state.peer_name} was told to take over" * (is_synced and wants_handover)
     claims.step_down(state, why, Resigned(state.record.generation, wants_handover) if is_synced else None)
     if is_synced and wants_handover:
         _await_takeover(state, now_ns)
-    _answer(state, order, has_told_peer=is_synced)
+    _answer(state, request, has_notified_peer=is_synced)
 
 
 def resign_if_due(state: MirrorState, now_ns: int) -> None:
-    """Retry an order to resign that waits for the peer, the arbiter or the disk. Called after each event and tick."""
+    """Retry a request to resign that waits for the peer, the arbiter or the disk. Called after each event and tick."""
     if state.resign_request is not None and state.phase is not MirrorPhase.RESIGNING:
         on_request(state, now_ns, state.resign_request)
 
@@ -215,7 +215,7 @@ def on_lost(state: MirrorState) -> None:
 
 
 def _resigned(state: MirrorState, message: Resigned | None) -> None:
-    order, state.resign_request = state.resign_request, None
+    request, state.resign_request = state.resign_request, None
     state.persist(was_primary=False)
     if message is not None:
         # Send the message first: closing the gate ends the stream, and may take long. Otherwise: 1. the peer sees the
@@ -226,13 +226,13 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
         state.out.append(Disconnect(state.session, "this node stopped being primary before the resync was done"))
     state.phase, state.peer_sync = MirrorPhase.WAITING, PeerSync.NONE
     state.publish(MirrorEventType.RESIGNED, "this node has stopped being primary in the planned way")
-    _answer(state, order, has_told_peer=message is not None)
+    _answer(state, request, has_notified_peer=message is not None)
 
 
-def _answer(state: MirrorState, order: Demote | Stop | None, *, has_told_peer: bool) -> None:
-    if isinstance(order, Stop):
-        _halt(state, order)
-    elif isinstance(order, Demote) and order.handover and not has_told_peer:
-        state.refuse(order, refusals.not_handed_over(state))
-    elif order is not None:
-        state.done(order)
+def _answer(state: MirrorState, request: Demote | Stop | None, *, has_notified_peer: bool) -> None:
+    if isinstance(request, Stop):
+        _halt(state, request)
+    elif isinstance(request, Demote) and request.handover and not has_notified_peer:
+        state.refuse(request, refusals.not_handed_over(state))
+    elif request is not None:
+        state.done(request)

@@ -62,7 +62,7 @@ def _has_no_lasting_generation(theirs: Hello) -> bool:
 def on_disputed(state: MirrorState, *, is_disputed: bool) -> None:
     """Note whether a verify has found differences.
 
-    If so, cancel an earlier order to resync: the person who gave that order did not know of the differences.
+    If so, cancel an earlier request to resync: the person who gave that request did not know of the differences.
     """
     state.is_disputed = is_disputed
     state.is_resync_forced &= not is_disputed
@@ -196,8 +196,8 @@ def on_space_freed(state: MirrorState) -> None:
 
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
-    """An order to resync: disconnect the peer, and compare everything when it is back."""
-    if by_person:  # A person vouches for this copy. The agent's own order must not overrule `why_no_resync`.
+    """A request to resync: disconnect the peer, and compare everything when it is back."""
+    if by_person:  # A person vouches for this copy. The agent's own request must not overrule `why_no_resync`.
         state.is_resync_forced, state.disk_failed, state.is_disputed = True, False, False
     else:
         state.log_usable = False

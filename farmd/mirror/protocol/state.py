@@ -81,7 +81,7 @@ class MirrorPhase(StrEnum):
 ROLE_TRANSITIONS: Transitions = {
     (BEGIN, MirrorPhase.STARTING): "the agent starts",
     (MirrorPhase.STARTING, MirrorPhase.WAITING): "activity log is read",
-    (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "order to promote, or the peer has handed over",
+    (MirrorPhase.WAITING, MirrorPhase.CLAIMING): "request to promote, or the peer has handed over",
     (MirrorPhase.CLAIMING, MirrorPhase.PRIMARY): "claim granted",
     (MirrorPhase.CLAIMING, MirrorPhase.WAITING): (
         "claim denied, new arbiter, disk fails, or the node learns that it was restored to an older state"
@@ -157,13 +157,13 @@ class MirrorState:
     """This node's last `Hello` over this connection."""
     split_brain: bool = False
     handed_over: bool = False
-    """This node told the peer to take over, and has not heard the outcome yet. Losing the peer also clears this."""
+    """This node asked the peer to take over, and has not heard the outcome yet. Losing the peer also clears this."""
     is_full: bool = False
     """The disk of this copy has no room left."""
     lost_when_full: bool = False
     """This primary's own disk was full when it lost a peer in sync. See `source.on_space_freed`."""
     disk_failed: bool = False
-    """This copy may lack writes, because its disk failed. This node begins a resync only if a person orders it."""
+    """This copy may lack writes, because its disk failed. This node begins a resync only if a person asks for it."""
     is_disputed: bool = False
     """A verify has found differences, and either copy may be the only good one. See `source.why_no_resync`."""
     disk_hangs: bool = False
@@ -181,15 +181,15 @@ class MirrorState:
     is_resync_forced: bool = False
     """The next resync begins even if `source.why_no_resync` gives a reason against it, and compares everything.
 
-    A person's order to resync sets this, and so does `source.on_space_freed`.
+    A person's request to resync sets this, and so does `source.on_space_freed`.
     To compare everything without overruling `why_no_resync`, clear `log_usable` instead.
     """
     promotion: Promote | None = None
-    """The order to promote that waits for the arbiter. At a handover the core gives this order to itself."""
+    """The request to promote that waits for the arbiter. At a handover the core gives this request to itself."""
     resign_request: Demote | Stop | None = None
-    """The order that makes this primary resign, now or when peer, arbiter and disk have answered: see `resigning`."""
+    """The request that makes this primary resign, now or when peer, arbiter and disk have answered: see `resigning`."""
     resign_at_ns: int = FAR_NS
-    """When a primary that was ordered to resign stops waiting for the answers of peer and arbiter.
+    """When a primary that was asked to resign stops waiting for the answers of peer and arbiter.
     `next_wakeup_ns` leaves this time out: each event and tick checks it."""
     done_to_confirm: Done | None = None
     """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
@@ -271,7 +271,7 @@ class MirrorState:
 
     @property
     def successor_awaits_arbiter(self) -> bool:
-        """This node has told the peer to take over, and the arbiter has not answered the peer's claim yet."""
+        """This node has asked the peer to take over, and the arbiter has not answered the peer's claim yet."""
         is_claiming = self.peer_hello is not None and self.peer_hello.claiming
         return self.handed_over and is_claiming and not self.settings.by_operator
 
@@ -354,15 +354,15 @@ class MirrorState:
         """Report an event to people and scripts."""
         self.out.append(PublishEvent(kind, text, data))
 
-    def done(self, order: MirrorRequest) -> None:
-        """Tell the agent that the order was carried out."""
-        self.out.append(RequestDone(order))
+    def done(self, request: MirrorRequest) -> None:
+        """Notify the agent that the request was carried out."""
+        self.out.append(RequestDone(request))
 
-    def refuse(self, order: MirrorRequest, error: FarmError) -> None:
-        """Tell the agent that the order is refused. If the order is `resign_request`, it no longer waits."""
-        if self.resign_request is order:
+    def refuse(self, request: MirrorRequest, error: FarmError) -> None:
+        """Notify the agent that the request is refused. If the request is `resign_request`, it no longer waits."""
+        if self.resign_request is request:
             self.resign_request = None
-        self.out.append(RequestRefused(order, error))
+        self.out.append(RequestRefused(request, error))
 
     def refuse_promotion(self, error: FarmError) -> None:
         """End the promotion under way. An open claim stays open, as after a restart: it may have been granted."""

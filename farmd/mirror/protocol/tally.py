@@ -8,8 +8,8 @@ this example both tallies begin at 7, and time runs from left to right:
     primary     both disks are synced    records 8             records 9             its log forgets
     secondary                                       records 8             records 9
 
-Each node writes its record first, and then tells the peer in its `Hello`. So after any crash the tallies differ by one
-at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
+Each node writes its record first, and then notifies the peer in its `Hello`. So after any crash the tallies differ by
+one at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
 
 Here a *snapshot* covers the whole server, including its record, as the snapshot of a virtual machine does. The agent's
 own snapshot of the copy (`farmd.mirror.node.local.snapshot`) is something else.

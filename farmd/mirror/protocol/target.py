@@ -138,7 +138,7 @@ def on_touched(state: MirrorState, path: str) -> None:
 
 
 def on_disk_space(state: MirrorState, *, is_full: bool) -> None:
-    """The disk became full, or has room again. The next `Hello` tells the peer."""
+    """The disk became full, or has room again. The next `Hello` notifies the peer."""
     state.is_full = is_full
     if is_full:
         state.publish(MirrorEventType.DISK_FULL, "the disk of this copy has no room left")

@@ -151,9 +151,9 @@ class PassProgress:
     """How many names this run has added to the memo."""
 
     @classmethod
-    def read(cls, told: Mapping[str, int]) -> PassProgress:
+    def read(cls, received: Mapping[str, int]) -> PassProgress:
         """Read the counters of another process. That process may run another release, with more or fewer counters."""
-        counters = dict(told)  # TypeError or ValueError if a peer's JSON is no mapping. The values are not checked.
+        counters = dict(received)  # TypeError or ValueError if a peer's JSON is no mapping. The values are not checked.
         return cls(**{name: counters.get(name, 0) for name in cls.__dataclass_fields__})
 
     @property

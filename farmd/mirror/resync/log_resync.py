@@ -62,7 +62,7 @@ class LogResync:
 
     def __init__(
         self,
-        keeper: LogManager,
+        log_manager: LogManager,
         root: int,
         link: FrameSocket,
         rate_bytes_s: Callable[[], int],
@@ -70,7 +70,7 @@ class LogResync:
         excluded: tuple[str, ...],
     ) -> None:
         """`rate_bytes_s`: the present limit while applications write; 0: none."""
-        self._log_manager, self._root, self._link = keeper, root, link
+        self._log_manager, self._root, self._link = log_manager, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
         self._limiter = RateLimiter(time.monotonic_ns())
         self._frozen_at: float | None = None

@@ -136,7 +136,7 @@ def _has_work(host: Host) -> bool:
 class _Peer:
     """What an agent needs of `MirrorPeer`."""
 
-    barred = trouble = ""
+    barred = failure = ""
 
     def __init__(self, server: Server) -> None:
         self._server, self._copy = server, server.copy
@@ -177,7 +177,7 @@ class SimAgent(agent.Agent):
         self.config, self.folder = server.mirror, Path("mirror")
         self.events, self.on_event = deque(maxlen=1), lambda _: None
         self.promotion_times, self.is_mounting = PromotionTimes(), False
-        self._orders, self._mount_error, self._tasks = {}, None, Tasks()
+        self._requests, self._mount_error, self._tasks = {}, None, Tasks()
         host = server.copy
         vars(self).update(
             post=host.tell,
@@ -198,7 +198,7 @@ class SimAgent(agent.Agent):
             throttle=SimpleNamespace(shown=dict),
             comparisons=SimpleNamespace(job=None),
             files=SimpleNamespace(image=None),
-            own_files=SimpleNamespace(places=[], trouble=None),
+            own_files=SimpleNamespace(places=[], finding=None),
             journal=SimpleNamespace(is_untrusted=False, bypassed=""),
         )
         self.questions = ArbiterQuestions(self)

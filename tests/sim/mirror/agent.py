@@ -132,7 +132,7 @@ def _data_path_command(host: Host, data_path: SimDataPath, command: Step) -> Non
                 host.world.counts["resyncs"] += 1
         case Checkpoint():
             if data_path.session == command.session:
-                data_path.jobs.append(checkpoint(data_path, command.session, ordered=True))
+                data_path.jobs.append(checkpoint(data_path, command.session, requested=True))
         case MayForget():
             if data_path.session == command.session:
                 data_path.may_forget = max(command.number, data_path.may_forget)

@@ -72,8 +72,8 @@ def _durable(data_path: SimDataPath, session: int, frame: int) -> Job:
 # ---- checkpoints ----
 
 
-def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
-    """Sync both disks, and tell the log. `ordered`: the core waits for it."""
+def checkpoint(data_path: SimDataPath, session: int, *, requested: bool) -> Job:
+    """Sync both disks, and tell the log. `requested`: the core waits for it."""
     try:
         log = data_path.log_in(session)
         yield from data_path.between_changes()
@@ -90,10 +90,10 @@ def checkpoint(data_path: SimDataPath, session: int, *, ordered: bool) -> Job:
             raise LinkBroken
         log.checkpointed(number)
         log.write_to(data_path.host.journal)
-        if ordered:
+        if requested:
             data_path.host.tell(CheckpointEnded(session))
     except LinkBroken:
-        if ordered and data_path.session == session:
+        if requested and data_path.session == session:
             data_path.host.world.notice(data_path.host)
 
 
@@ -103,7 +103,7 @@ def make_room(data_path: SimDataPath) -> Job:
     if log is None or (log.is_quiet and not log.hot_extents):
         return
     if data_path.state is MountState.PAIRED and data_path.session is not None:
-        yield from checkpoint(data_path, data_path.session, ordered=False)
+        yield from checkpoint(data_path, data_path.session, requested=False)
         return
 
     def cool() -> None:

@@ -321,7 +321,7 @@ class World:
 
     def _decided(self, host: Host, request: ClaimRegister) -> RegisterAnswer:
         if self.operator:
-            answer = decide_by_operator(host.register, request.claim, host.me, ordered=request.ordered)
+            answer = decide_by_operator(host.register, request.claim, host.me, requested=request.requested)
             host.register = answer.register
         else:
             answer = decide(self.register, request.claim, host.me)

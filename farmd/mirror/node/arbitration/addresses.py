@@ -2,7 +2,7 @@
 """Follows both nodes and the arbiter to new addresses while the agent runs, and checks that the register is not lost.
 
 If the nodes asked different arbiters, both nodes could become primary. So the secondary changes to the new arbiter
-first, and tells the primary. Then the primary changes, too, and claims the new register
+first, and notifies the primary. Then the primary changes, too, and claims the new register
 (`farmd.mirror.protocol.claims.rewrite_register`).
 """
 
@@ -34,10 +34,10 @@ _NOT_REPORTED = ("arbiter", "freeze_s", "rate_bytes_s", "slowdown")
 _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 
 
-class AddressWatch:
+class AddressMonitor:
     """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses and timers in it.
 
-    Each time it also tells `FailoverCheck` to send this node's faults to the peer.
+    Each time it also has `FailoverCheck` send this node's faults to the peer.
     It has the register read when that is due, but only while the peer is connected or this node goes on alone.
     """
 
@@ -60,11 +60,11 @@ class AddressWatch:
             new = await asyncio.to_thread(load, self._folder)
         except (OSError, FarmError) as error:
             cause = str(error.problems[0]) if isinstance(error, ConfigError) else reason_and_file(error)
-            agent.failover.file_trouble = f"{_WRONG_FILE}: {cause.rstrip('.')}"
+            agent.failover.file_fault = f"{_WRONG_FILE}: {cause.rstrip('.')}"
         else:
             with contextlib.suppress(OSError, FarmError):
                 await self._follow_addresses(new)
-            agent.failover.file_trouble = self._not_in_force(new)
+            agent.failover.file_fault = self._not_in_force(new)
         agent.failover.notify_peer()
         generation = agent.core.record.generation
         if agent.config.arbiter == "operator" and agent.failover.former_arbiters.left_at(generation):
@@ -138,10 +138,10 @@ class AddressWatch:
         # If the register lacks this node's generation, a primary's core counts the register as lost and claims it
         # again. That is safe only if the peer asks the same arbiter, or this node is alone. In other cases the core
         # does not get the reading.
-        may_tell_core = self._is_alone() or agent.failover.peer_arbiter == agent.config.arbiter
+        may_notify_core = self._is_alone() or agent.failover.peer_arbiter == agent.config.arbiter
         self._read_at_s = 0.0
         if (register := await agent.failover.read()) is None:
             return
         self._found, self._read_at_s = register.generation, time.monotonic() + _READ_S
-        if may_tell_core:
+        if may_notify_core:
             agent.post(RegisterRead(register))

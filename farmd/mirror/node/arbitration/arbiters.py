@@ -41,14 +41,14 @@ from farmd.registers.voters import VoterConnections, VotersStore
 class Arbiter(Protocol):
     """Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway."""
 
-    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
-        """Have the arbiter decide on `claim`. `ordered`: see `decide_by_operator`."""
+    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
+        """Have the arbiter decide on `claim`. `requested`: see `decide_by_operator`."""
 
     async def read(self) -> Register:
         """Return what the register holds."""
 
     def note_own_generation(self, generation: Generation) -> None:
-        """Tell the arbiter that this node's copy now has `generation`. BLANK: the copy is new, or was given up."""
+        """Notify the arbiter that this node's copy now has `generation`. BLANK: the copy is new, or was given up."""
 
 
 class OperatorArbiter:
@@ -62,9 +62,9 @@ class OperatorArbiter:
         with suppress(OSError, FarmError):
             self._write(self._read())
 
-    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
+    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
         """Decide by `decide_by_operator`."""
-        answer = decide_by_operator(self._read(), claim, self._me, ordered=ordered)
+        answer = decide_by_operator(self._read(), claim, self._me, requested=requested)
         if answer.granted:
             self._write(answer.register)
         return answer
@@ -114,7 +114,7 @@ class StoreArbiter:
         self._stored: StoredValue | None = None
         """The store's last known value. With it a claim needs one request instead of two."""
 
-    async def claim(self, claim: Claim, ordered: bool) -> RegisterAnswer:
+    async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
         """Decide, and write the decision only if the register has not changed meanwhile."""
         return await asyncio.to_thread(self._claim, claim)
 

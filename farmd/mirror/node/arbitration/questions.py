@@ -85,7 +85,7 @@ class ArbiterQuestions:
         if question.claim.reason is ClaimReason.ALONE:
             await self._may_claim_alone.wait()
         with self._agent.promotion_times.part(ClaimRegister):
-            return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.ordered))
+            return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.requested))
 
     def _delay_claim(self, _: Message) -> None:
         """The peer has sent `takes-over`: for a while this node does not claim to go on alone.

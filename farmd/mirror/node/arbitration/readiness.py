@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds out whether a failover would work, before one is needed.
 
-Each node tells its peer the settings `ack` (see `AckMode`) and `arbiter` of its mirror.toml. It also tells its *fault*,
+Each node sends its peer the settings `ack` (see `AckMode`) and `arbiter` of its mirror.toml. It also sends its *fault*,
 if it has one: it cannot read the register, or the register holds neither this node's generation nor a newer one.
 
 Two different `arbiter` settings may name the same register. If both nodes have the same generation, and each finds it
@@ -9,10 +9,10 @@ at its arbiter, they do use the same register, because a generation has a random
 
 Settings and fault travel in the message `register`, which also says whether the sender's file system takes no changes
 (`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
-(`AddressWatch`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
+(`AddressMonitor`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
 in `answers`. Before it replies, a peer with a blank copy also checks whether it has files (`has_files`).
 
-A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse an order.
+A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse a request.
 """
 
 from __future__ import annotations
@@ -83,15 +83,15 @@ class FailoverCheck:
         """The last check has found that this node's file system takes no changes."""
         self._has_files = False
         """At the peer's last question, this copy was blank and had files."""
-        self.file_trouble = ""
-        """Why this node does not go by its mirror.toml; "" if it does. `AddressWatch` sets this."""
+        self.file_fault = ""
+        """Why this node does not go by its mirror.toml; "" if it does. `AddressMonitor` sets this."""
         self.former_arbiters = FormerArbiters(agent.folder)
         agent.peer.handlers[_REGISTER] = self._hear
 
-    # ---- reading and telling ----
+    # ---- reading and reporting ----
 
     async def read(self) -> Register | None:
-        """Read the register. If a fault appears, changes or ends, tell the peer.
+        """Read the register. If a fault appears, changes or ends, notify the peer.
 
         None: the reading failed or took too long, or the arbiter is `operator`.
         """
@@ -213,12 +213,12 @@ class FailoverCheck:
         """The peer says that its receiving process waits for a disk that hangs."""
         return bool(self._said("receiver_hangs"))
 
-    def trouble(self) -> str:
+    def why_unready(self) -> str:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
         config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
         if not arbiter:
-            return self.file_trouble
-        found = [self.file_trouble] if self.file_trouble else []
+            return self.file_fault
+        found = [self.file_fault] if self.file_fault else []
         fault = f"this node {self._fault}" if self._fault else self.peer_fault
         if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
             found.append(
@@ -253,7 +253,7 @@ class FailoverCheck:
     async def refuse_if_arbiter_is_silent(self) -> None:
         """Raise Refused if the register cannot be read. A promotion that accepts a loss must not wait for it.
 
-        Otherwise: 1. a person gives that order behind a cut cable, and the command fails; 2. the cable is repaired,
+        Otherwise: 1. a person gives that request behind a cut cable, and the command fails; 2. the cable is repaired,
         the forced claim arrives, and the healthy primary has to step down.
         """
         if await self.read() is None and self._fault:
@@ -265,7 +265,7 @@ class FailoverCheck:
             return
         with suppress(TimeoutError):  # The peer may have started a moment ago.
             async with asyncio.timeout(_CONNECT_S):
-                while not self.peer_arbiter:  # noqa: ASYNC110 - no event tells of the peer's first message
+                while not self.peer_arbiter:  # noqa: ASYNC110 - no event reports the peer's first message
                     await asyncio.sleep(_POLL_S)
         if not (await self._ask() and self.peer_arbiter):
             found, step = "does not answer. It may have files", "Start the mirror there, and try again"

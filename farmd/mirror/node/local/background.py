@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs long work of a child process in a thread, so that the process can take orders. An event reports the end."""
+"""Runs long work of a child process in a thread, so that the process can take commands. An event reports the end."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Background:
 
     def _run(self, work: Callable[..., Message], *fds: int) -> None:
         ended = work(*fds)
-        # Set this before sending the event: the agent may then order the next job at once.
+        # Set this before sending the event: the agent may then begin the next job at once.
         was_aborted, self.is_over = self.is_over, True
         if not was_aborted:  # The agent would take the event for the end of the next job.
             self._send(ended)

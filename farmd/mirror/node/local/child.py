@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starts a child process of the agent (`farmd.mirror.node.worker`) and gives it orders."""
+"""Starts a child process of the agent (`farmd.mirror.node.worker`) and gives it commands."""
 
 from __future__ import annotations
 
@@ -20,20 +20,20 @@ from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STA
 from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
 from farmd.findings.finding import reworded
 from farmd.mirror.datapath.confine import start_in_pid_namespace
-from farmd.mirror.node.local.deadlock import DeadlockWatch
+from farmd.mirror.node.local.deadlock import DeadlockMonitor
 
 ANSWER_S = 30.0
 END_S = 5.0
 """Seconds that a child has to end by itself, before it is killed."""
 STOPPED_S = 10
-"""The agent continues a stopped child (SIGSTOP) after this long. Less than ANSWER_S, so that no order fails."""
+"""The agent continues a stopped child (SIGSTOP) after this long. Less than ANSWER_S, so that no command fails."""
 _NAME = "the mirror's child process"
 _START_ERRORS = (OSError, RuntimeError, KernelError)
 _log = logging.getLogger(__name__)
 
 
 class ChildProcess:
-    """One child process. `do` gives it an order, and `on_event` gets its events.
+    """One child process. `do` gives it a command, and `on_event` gets its events.
 
     If the child ends before the agent calls `end` or `abandon`, the last event is {"type": "gone"}.
     """
@@ -81,13 +81,13 @@ class ChildProcess:
         """Whether the child's last thread has ended, so that the child cannot write to the disk any more."""
         return self._reaped.is_set()
 
-    async def do(self, verb: str, *fds: int, **order: Any) -> Message:
-        """Send an order, with descriptors, and return the answer.
+    async def do(self, verb: str, *fds: int, **arguments: Any) -> Message:
+        """Send a command, with descriptors, and return the answer.
 
         Raises KernelError if the child refuses, is gone, or does not answer within ANSWER_S seconds.
         """
         try:
-            return await self._line.ask(verb, *fds, within_s=ANSWER_S, **order)
+            return await self._line.ask(verb, *fds, within_s=ANSWER_S, **arguments)
         except (DaemonUnreachable, TimedOut) as error:
             if isinstance(error, DaemonUnreachable):  # `on_event` must get "gone" before this call raises.
                 await asyncio.wait({self._reader}, timeout=END_S)
@@ -128,7 +128,7 @@ class ChildProcess:
 
         The peer would notice neither fault: this agent still answers, so both nodes say "in sync" while programs hang.
         """
-        is_stopped, for_s, watch = False, 0, DeadlockWatch(self.pid)
+        is_stopped, for_s, watch = False, 0, DeadlockMonitor(self.pid)
         with contextlib.suppress(ChildProcessError):  # The child has ended.
             while True:
                 await asyncio.sleep(1)
@@ -153,7 +153,7 @@ class ChildProcess:
 class LongCommands:
     """Lets the agent wait for the end of a checkpoint or a resync.
 
-    The data path answers these two orders at once. It sends an event when the work has ended.
+    The data path answers these two commands at once. It sends an event when the work has ended.
     """
 
     def __init__(self) -> None:

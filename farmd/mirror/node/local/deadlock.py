@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Distinguishes a deadlocked data path from one that waits for a slow disk, by what /proc says of its threads.
 
-Some threads take the kernel's requests and the agent's orders. When idle, they wait in read(2), not on a lock. Without
-a deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for the peer
-has a time limit.
+Some threads take the kernel's requests and the agent's commands. When idle, they wait in read(2), not on a lock.
+Without a deadlock, such a thread sleeps on a lock only while another thread works or waits for the peer. The wait for
+the peer has a time limit.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ def _facts(thread: Path) -> dict[str, str]:
     return dict(line.split(":\t", 1) for line in (thread / "status").read_text().splitlines() if ":\t" in line)
 
 
-class DeadlockWatch:
+class DeadlockMonitor:
     """Looks at the threads of one process."""
 
     def __init__(self, pid: int) -> None:
         self._tasks = Path(f"/proc/{pid}/task")
-        self._looks: dict[tuple[str, str], int] = {}
+        self._polls: dict[tuple[str, str], int] = {}
         """For each present sleep on a lock: how many calls of `poll` during that sleep found no thread at work.
 
         The key is the thread's id and its count of context switches. That count changes when the thread sleeps again.
@@ -55,5 +55,5 @@ class DeadlockWatch:
                 serves = facts["Name"] == FUSE_THREAD_NAME or facts["Pid"] == facts["Tgid"]
                 if serves and "futex" in (thread / "wchan").read_text():
                     sleeps.append((thread.name, facts["voluntary_ctxt_switches"]))
-            self._looks = {sleep: self._looks.get(sleep, 0) + (not is_at_work) for sleep in sleeps}
-        return max(self._looks.values(), default=0)
+            self._polls = {sleep: self._polls.get(sleep, 0) + (not is_at_work) for sleep in sleeps}
+        return max(self._polls.values(), default=0)

@@ -109,11 +109,11 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
             if error.errno not in (errno.EROFS, errno.EIO):
                 continue
             cause = f"its file system takes no changes ({os.strerror(error.errno)}), so programs could not write"
-            mend = why_unwritable(config, folder) or _how_to_remount(place)  # as the status says
-            mend = mend[0].upper() + mend[1:]
+            repair = why_unwritable(config, folder) or _how_to_remount(place)  # as the status says
+            repair = repair[0].upper() + repair[1:]
             if peer_is_primary:
-                raise UNWRITABLE_BESIDE_PRIMARY.error(other=config.other, repair=mend) from error
-            raise PROMOTION_UNWRITABLE.error(directory=each.path, cause=cause, repair=mend) from error
+                raise UNWRITABLE_BESIDE_PRIMARY.error(other=config.other, repair=repair) from error
+            raise PROMOTION_UNWRITABLE.error(directory=each.path, cause=cause, repair=repair) from error
 
 
 def _how_to_remount(place: Path, first: str = "") -> str:

@@ -64,7 +64,7 @@ class NodeJournal:
             self.watch_disk(root)
 
     def watch_disk(self, root: int) -> None:
-        """From now on `sync` notices each failed write of the copy's disk, even if Linux told another program first.
+        """From now on `sync` notices each failed write of the copy's disk, even if another program learned of it first.
 
         Call this again before a pass that reads the whole copy from the disk: that pass repairs what failed before.
         """

@@ -2,7 +2,7 @@
 """What a mirror's child process does on the primary: mounts the directory and brings its changes to the peer.
 
 The *stream* is the connection that carries those changes. To *attach* it is to hand it to the data path.
-Orders that need a connection to the peer (`attach`, `resync`) carry its socket.
+Commands that need a connection to the peer (`attach`, `resync`) carry its socket.
 """
 
 from __future__ import annotations
@@ -49,26 +49,26 @@ class Mounting:
         self._attaching = threading.Lock()
         """A resync holds this lock while it attaches its stream.
 
-        So no resync attaches after the order `end-resync` is answered, and the agent's next `detach` misses no stream.
-        Nor does a resync attach between the check in `_go_alone` and its call of the data path.
+        So no resync attaches after the command `end-resync` is answered, and the agent's next `detach` misses no
+        stream. Nor does a resync attach between the check in `_go_alone` and its call of the data path.
         """
         self._was_attached = False
-        """A stream was attached after the last order `detach`. It may have been lost since."""
+        """A stream was attached after the last command `detach`. It may have been lost since."""
         self._link: FrameSocket | None = None
         self._rate_bytes_s = 0
         """How many bytes a second a resync may send while applications write; 0: no limit."""
-        self.orders: dict[str, Callable[[Message, list[int]], Message | None]] = {
+        self.commands: dict[str, Callable[[Message, list[int]], Message | None]] = {
             "mount": self._mount,
             "attach": self._attach,
             "go-alone": self._go_alone,
             "refuse": lambda _, __: self._fs.refuse(),
             "detach": self._detach,
-            "await-acks": lambda order, _: self._fs.await_acks(order.get("timeout_ms", 10_000)),
-            "limit-stall": lambda order, _: self._fs.limit_stall(order["stall_ms"]),
+            "await-acks": lambda command, _: self._fs.await_acks(command.get("timeout_ms", 10_000)),
+            "limit-stall": lambda command, _: self._fs.limit_stall(command["stall_ms"]),
             "freeze": self._freeze,
             "thaw": lambda _, __: self._fs.thaw(),
             "checkpoint": self._checkpoint,
-            "may-forget": lambda order, _: self._log_manager.may_forget(order["number"]),
+            "may-forget": lambda command, _: self._log_manager.may_forget(command["number"]),
             "stats": lambda _, __: {"stats": asdict(self._fs.stats()) | self._log_manager.counts()},
             "resync": self._begin_resync,
             "end-resync": self._end_resync,
@@ -94,12 +94,12 @@ class Mounting:
                 self._fs.unmount(force=True)
             self._close()
 
-    # ---- orders ----
+    # ---- commands ----
 
-    def _mount(self, order: Message, _: list[int]) -> None:
+    def _mount(self, command: Message, _: list[int]) -> None:
         if self._mounted is not None:
             raise ValueError("a directory is mounted already")
-        wanted = order["settings"]
+        wanted = command["settings"]
         settings = MountSettings(
             **wanted
             | {"backing": Path(wanted["backing"]), "mount_point": Path(wanted["mount_point"])}
@@ -107,18 +107,18 @@ class Mounting:
             | {"excluded": tuple(wanted.get("excluded", ()))}
             | {"binds": tuple((name, Path(path)) for name, path in wanted.get("binds", ()))}
         )
-        log = order["log"]
+        log = command["log"]
         self._excluded = settings.excluded
         # Opened before the mount, which may hide the directory.
         self._root = os.open(settings.backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         fs = MirrorFileSystem(settings)
-        fs.limit_stall(order.get("stall_ms", 0))
+        fs.limit_stall(command.get("stall_ms", 0))
         try:
             self._mounted = LogManager(
                 fs,
                 Path(log["path"]),
                 bytes.fromhex(log["mirror"]),
-                tell=self._tell,
+                report=self._emit,
                 failed=lambda why: self._send({"type": "log-failed", "text": why}),
                 synced=self._emit_synced,
                 has_unsynced_data=bool(log.get("logs_unsynced")),
@@ -128,15 +128,15 @@ class Mounting:
             fs.close()
             raise
 
-    def _tell(self, event: DataEvent) -> None:
+    def _emit(self, event: DataEvent) -> None:
         self._send({"type": event.kind.value, "code": event.code, "text": event.text})
 
     def _emit_synced(self, number: int) -> None:
         self._send({"type": "disks-synced", "number": number})
 
-    def _attach(self, order: Message, fds: list[int]) -> None:
+    def _attach(self, command: Message, fds: list[int]) -> None:
         self._find_names()
-        self._fs.attach(fds[0], order["stream_id"], order["epoch"], _tls(order, fds[0]))
+        self._fs.attach(fds[0], command["stream_id"], command["epoch"], _tls(command, fds[0]))
         self._was_attached = True
 
     def _detach(self, _: Message, __: list[int]) -> None:
@@ -144,16 +144,17 @@ class Mounting:
             self._fs.detach()
             self._was_attached = False
 
-    def _go_alone(self, order: Message, _: list[int]) -> None:
+    def _go_alone(self, command: Message, _: list[int]) -> None:
         """Let changes return without the peer. With `unless_attached`, do nothing between an attach and `detach`.
 
         Do nothing even if the attached stream has been lost since.
         Otherwise: 1. a resync attaches its stream, which is lost at once;
-        2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and tells
-        the peer that its copy is in sync (the message `Done`); 4. the peer may be promoted without those changes.
+        2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and
+        notifies the peer that its copy is in sync (the message `Done`); 4. the peer may be promoted without those
+        changes.
         """
         with self._attaching:
-            if not (order.get("unless_attached") and self._was_attached):
+            if not (command.get("unless_attached") and self._was_attached):
                 self._fs.go_alone()
 
     def _freeze(self, _: Message, __: list[int]) -> None:
@@ -163,19 +164,19 @@ class Mounting:
     def _checkpoint(self, _: Message, __: list[int]) -> None:
         threading.Thread(target=self._run_checkpoint, args=(self._log_manager,), daemon=True).start()
 
-    def _change_log(self, order: Message, _: list[int]) -> Message:
-        """Do what the order asks for: see the methods of `ActivityLog`. Answer whether the log says "everything"."""
+    def _change_log(self, command: Message, _: list[int]) -> Message:
+        """Do what the command asks for: see the methods of `ActivityLog`. Answer whether the log says "everything"."""
         with self._log_manager.changing() as log:
-            if order.get("everything"):
+            if command.get("everything"):
                 log.mark_everything()
-            if order.get("received_is_synced"):
+            if command.get("received_is_synced"):
                 log.received_is_synced()
             return {"everything": log.everything}
 
-    def _begin_resync(self, order: Message, fds: list[int]) -> None:
+    def _begin_resync(self, command: Message, fds: list[int]) -> None:
         """Start a resync from the log. `fds`: its own socket, and that of the stream, which is attached at the end."""
-        self._rate_bytes_s = order["rate_bytes_s"]
-        self._sending.begin(lambda link, stream: self._run_resync(order, socket.socket(fileno=link), stream), *fds)
+        self._rate_bytes_s = command["rate_bytes_s"]
+        self._sending.begin(lambda link, stream: self._run_resync(command, socket.socket(fileno=link), stream), *fds)
 
     def _end_resync(self, _: Message, __: list[int]) -> None:
         """Abort the resync: the agent knows that the peer is gone. The resync's socket may fail only much later."""
@@ -184,19 +185,19 @@ class Mounting:
         if (link := self._link) is not None:
             link.abort()
 
-    def _pace(self, order: Message, _: list[int]) -> None:
-        self._rate_bytes_s = order["rate_bytes_s"]
+    def _pace(self, command: Message, _: list[int]) -> None:
+        self._rate_bytes_s = command["rate_bytes_s"]
 
-    def _unmount(self, order: Message, _: list[int]) -> None:
-        self._fs.unmount(bool(order.get("force")))
+    def _unmount(self, command: Message, _: list[int]) -> None:
+        self._fs.unmount(bool(command.get("force")))
         # With `keep` the stream stays open for a last checkpoint, until the process ends.
-        if not order.get("keep"):
+        if not command.get("keep"):
             self._close()
 
     # ---- helpers ----
 
     def _find_names(self) -> None:
-        """Search all directories for files whose names the data path does not know, and tell it those names.
+        """Search all directories for files whose names the data path does not know, and give it those names.
 
         The data path identifies a file to a new peer by name. The search may take long, so it runs first while
         applications write, and again when changes are frozen.
@@ -212,15 +213,15 @@ class Mounting:
         for path in paths:
             self._fs.look_up(path)
 
-    def _run_checkpoint(self, keeper: LogManager) -> None:
+    def _run_checkpoint(self, log_manager: LogManager) -> None:
         try:
-            keeper.checkpoint()
+            log_manager.checkpoint()
             self._send({"type": "checkpoint"})
         except FarmError as error:
             self._send({"type": "checkpoint-failed", "text": str(error)})
 
-    def _run_resync(self, order: Message, sock: socket.socket, stream: int) -> Message:
-        tls = order.get("tls") or {}
+    def _run_resync(self, command: Message, sock: socket.socket, stream: int) -> Message:
+        tls = command.get("tls") or {}
         keys = Keys(Path(tls["certificate"]).parent) if tls else None
         try:
             with (
@@ -228,7 +229,7 @@ class Mounting:
                 secured(sock, keys, tls.get("peer_name", ""), server=False) as secure,
                 contextlib.closing(FrameSocket(secure)) as self._link,
             ):
-                return {"type": "resync-ended"} | asdict(self._send_log(order, self._link, stream))
+                return {"type": "resync-ended"} | asdict(self._send_log(command, self._link, stream))
         except (OSError, ValueError, FarmError) as error:
             return {
                 "type": "resync-failed",
@@ -238,13 +239,13 @@ class Mounting:
         finally:
             self._link = None
 
-    def _send_log(self, order: Message, link: FrameSocket, stream: int) -> LogResyncResult:
+    def _send_log(self, command: Message, link: FrameSocket, stream: int) -> LogResyncResult:
         """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
         self._raise_if_ended()
         if hides_unreadable(self._root, *self._log_manager.named()):  # A full comparison names the bad files.
             raise CHANGED_FILE_UNREADABLE.error()
-        tls = _tls(order, stream)
-        rate, freeze_s = lambda: self._rate_bytes_s, order["freeze_s"]
+        tls = _tls(command, stream)
+        rate, freeze_s = lambda: self._rate_bytes_s, command["freeze_s"]
         resync = LogResync(self._log_manager, self._root, link, rate, freeze_s, self._excluded)
         self._find_names()
 
@@ -252,7 +253,7 @@ class Mounting:
             self._find_names()
             with self._attaching:
                 self._raise_if_ended()
-                self._fs.attach(stream, order["stream_id"], order["epoch"], tls)
+                self._fs.attach(stream, command["stream_id"], command["epoch"], tls)
                 self._was_attached = True
 
         return resync.run(attach)
@@ -271,5 +272,5 @@ class Mounting:
         self._mounted = None
 
 
-def _tls(order: Message, fd: int) -> Tls | None:
-    return Tls(fd, server=False, **order["tls"]) if order.get("tls") else None
+def _tls(command: Message, fd: int) -> Tls | None:
+    return Tls(fd, server=False, **command["tls"]) if command.get("tls") else None

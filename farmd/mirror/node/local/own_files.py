@@ -71,7 +71,7 @@ class OwnFiles:
             for place in sorted(begin.parent.glob(".*"))
             if place.name.startswith(f"{begin.name}-")
         ]
-        self.trouble: Finding | None = None
+        self.finding: Finding | None = None
         """Why the last try to set the files aside has failed."""
         self.on_set_aside: Callable[[str, Path], None] = lambda _, __: None
         """Called with a directory's path, and the place of its own files."""
@@ -91,7 +91,7 @@ class OwnFiles:
 
     def forget(self) -> None:
         """Nothing need be set aside: a promotion has made the files the mirror's, or a person has given them up."""
-        self.trouble = None
+        self.finding = None
         if any(since_ns is not None for since_ns in self._since_ns.values()):
             self._since_ns = dict.fromkeys(self._since_ns)
             self._save()
@@ -104,7 +104,7 @@ class OwnFiles:
             await asyncio.wait({self._work}, timeout=within_s)
         if all(since_ns is None for since_ns in self._since_ns.values()):
             return ""
-        return str(self.trouble or "it first sets its own files aside")
+        return str(self.finding or "it first sets its own files aside")
 
     async def _copy_all(self) -> None:
         for each in self._config.directories:
@@ -116,7 +116,7 @@ class OwnFiles:
             except OSError as error:
                 if self._since_ns[each] is not None:
                     values = {"mirror": self._config.name, "number": self._config.node, "path": each.path}
-                    self.trouble = OWN_FILES_IN_THE_WAY(cause=reason_and_file(error), **values)
+                    self.finding = OWN_FILES_IN_THE_WAY(cause=reason_and_file(error), **values)
                 return
             if notes == self._notes:
                 self._since_ns[each] = None
@@ -124,7 +124,7 @@ class OwnFiles:
             if place is not None:
                 self._places.append(place)
                 self.on_set_aside(each.path, place)
-        self.trouble = None
+        self.finding = None
 
     def _save(self) -> None:
         detail = json.dumps({_key(each): since_ns for each, since_ns in self._since_ns.items()}).encode()

@@ -168,11 +168,11 @@ class CopySnapshot:
         async def work() -> None:
             if before is not None:
                 await asyncio.wait({before})
-            told = self.lost
+            reported = self.lost
             try:
                 await asyncio.to_thread(act)
             finally:
-                if self.lost not in ("", told):
+                if self.lost not in ("", reported):
                     self.on_lost(self.lost)
 
         self._work = asyncio.create_task(work())

@@ -41,7 +41,7 @@ class DiskWaits:
 
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
-    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and tell the core."""
+    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and notify the core."""
     waits, primary = DiskWaits(), agent.primary
     while True:
         await asyncio.sleep(1)
@@ -60,7 +60,7 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
     """Keep `agent.receiver_hang` up to date, for the status of both nodes.
 
     The core cannot report this hang: once the primary has gone on alone, the agent's loop waits for the receiving
-    process to end (`SecondarySide.stop`). So `FailoverCheck` tells the peer.
+    process to end (`SecondarySide.stop`). So `FailoverCheck` notifies the peer.
     """
     waits, limit_s = DiskWaits(), HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s
     while True:

@@ -15,7 +15,7 @@ from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
 
 
-class PrimaryWatch:
+class PrimaryMonitor:
     """Notices that the peer has stopped being primary, or has stayed away for `peer_timeout_s`."""
 
     def __init__(self, agent: AgentContext) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells a primary whether the application of its module may still run on the other server.
+"""Reports to a primary whether the application of its module may still run on the other server.
 
 The module must not be handed over to that server meanwhile. Otherwise:
 
@@ -36,18 +36,18 @@ class OldApplication:
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def note(self, event: MirrorEventType) -> None:
-        """At a promotion set `might_run`. When a resync starts, tell the peer: a resync comes before every handover."""
+        """At a promotion set `might_run`. When a resync starts, notify the peer: one comes before every handover."""
         if event is MirrorEventType.PRIMARY:
             self.might_run = True
         elif event is MirrorEventType.RESYNC_STARTED:
-            self._tell()
+            self._notify_peer()
 
     def note_end(self) -> None:
-        """farmd reports that the application on this node has ended. Tell the peer."""
+        """farmd reports that the application on this node has ended. Notify the peer."""
         self.might_run = False
-        self._tell()
+        self._notify_peer()
 
-    def _tell(self) -> None:
+    def _notify_peer(self) -> None:
         self._peer.say({MESSAGE_NAME: _OLD_APPLICATION, "may_run": self.might_run})
 
     def _hear(self, message: Message) -> None:

@@ -22,27 +22,27 @@ PARTS: dict[type, str] = {
 
 
 class PromotionTimes:
-    """Times of the last promotion in milliseconds, from the order until the directory is mounted.
+    """Times of the last promotion in milliseconds, from the request until the directory is mounted.
 
-    A promotion by the peer's handover is not timed: the agent gets no order for it.
+    A promotion by the peer's handover is not timed: the agent gets no request for it.
     """
 
     def __init__(self) -> None:
-        self._order: MirrorRequest | None = None
+        self._request: MirrorRequest | None = None
         self._began = 0.0
         self._parts: dict[str, float] = {}
         self.last: dict[str, float] | None = None
 
-    def begin(self, order: MirrorRequest) -> None:
-        """Start the clock if `order` is an order to promote, and no promotion is under way."""
-        if isinstance(order, Promote) and self._order is None:
-            self._order, self._began, self._parts = order, time.perf_counter(), {}
+    def begin(self, request: MirrorRequest) -> None:
+        """Start the clock if `request` is a request to promote, and no promotion is under way."""
+        if isinstance(request, Promote) and self._request is None:
+            self._request, self._began, self._parts = request, time.perf_counter(), {}
 
-    def end(self, order: MirrorRequest, error: FarmError | None) -> None:
-        """The order is carried out, or refused with `error`. `last` keeps the times of a successful promotion."""
-        if order is self._order:
+    def end(self, request: MirrorRequest, error: FarmError | None) -> None:
+        """The request is carried out, or refused with `error`. `last` keeps the times of a successful promotion."""
+        if request is self._request:
             total = (time.perf_counter() - self._began) * 1000
-            self._order = None
+            self._request = None
             if error is None and "mount" in self._parts:  # A node that was primary already mounts nothing.
                 self.last = {name: round(ms, 1) for name, ms in {"total": total, **self._parts}.items()}
 
@@ -53,5 +53,5 @@ class PromotionTimes:
         try:
             yield
         finally:
-            if name is not None and self._order is not None:
+            if name is not None and self._request is not None:
                 self._parts[name] = self._parts.get(name, 0.0) + (time.perf_counter() - began) * 1000

@@ -35,7 +35,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
     Each service's own time limit bounds the wait. The wait also ends when this node no longer `serves`.
     """
     before: dict[str, bool] = {}
-    told: set[str] = set()
+    logged: set[str] = set()
     # Without systemd there is nothing to wait for. If it does not answer, resigning now is better than being killed.
     with suppress(OSError, subprocess.SubprocessError):
         while serves() and "shutdown.target" in (jobs := await asyncio.to_thread(_jobs)):
@@ -43,9 +43,11 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
             running = {unit for unit, runs in jobs.items() if runs and not unit.startswith("farm-mirror@")}
             if not running and jobs == before:  # A listing may fall between the end of a job and the start of the next.
                 return
-            if running - told:
-                _log.info("the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - told)))
-            before, told = jobs, told | running
+            if running - logged:
+                _log.info(
+                    "the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - logged))
+                )
+            before, logged = jobs, logged | running
             await asyncio.sleep(_POLL_S)
 
 

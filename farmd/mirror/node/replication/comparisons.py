@@ -57,14 +57,14 @@ class Comparisons:
         primary: PrimarySide,
         post: Callable[[on.MirrorInput], None],
         tasks: Tasks,
-        order: Callable[[MirrorRequest, float], Awaitable[None]],
+        submit: Callable[[MirrorRequest, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
-        """`tasks` end with the connection to the peer. `order` gives the core an order."""
+        """`tasks` end with the connection to the peer. `submit` gives the core a request."""
         self._resync, self._primary, self._post = resync, primary, post
-        self._tasks, self._order, self._epoch = tasks, order, epoch
+        self._tasks, self._submit, self._epoch = tasks, submit, epoch
         self.job: Job | None = None
-        self._ordered: Job | None = None
+        self._requested: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
         """A repair of the peer's copy is not complete. After a failed repair this stays True until the next verify."""
@@ -84,11 +84,11 @@ class Comparisons:
         if what is PassMode.DIFF:
             self._tasks.start(self._compare(job, self._diff()))
             return job
-        self._ordered = job
+        self._requested = job
         try:
-            await self._order(VerifyRequest(repair), timeout_s)
+            await self._submit(VerifyRequest(repair), timeout_s)
         except FarmError:
-            self.job, self._ordered = before, None
+            self.job, self._requested = before, None
             raise
         return job
 
@@ -107,10 +107,10 @@ class Comparisons:
             self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
 
     def verify(self, command: do.Verify) -> None:
-        """Start the verify that `begin` ordered: the core has allowed it. Does nothing if the order has timed out."""
-        job, self._ordered = self._ordered, None
+        """Start the verify that `begin` asked for: the core has allowed it. Does nothing after `begin` timed out."""
+        job, self._requested = self._requested, None
         if job is not None:
-            job.state, job.result = "running", {}  # The order may have waited while a connection was lost.
+            job.state, job.result = "running", {}  # The request may have waited while a connection was lost.
             self._tasks.start(self._compare(job, self._verify(command)))
 
     async def _diff(self) -> dict[str, Any]:
@@ -125,21 +125,21 @@ class Comparisons:
         seconds_per_byte = max(probe_s / PROBE_BYTES, 1 / limit if limit else 0.0)
         return round(max(took_s - probe_s, 0.0) + counters["bytes_differing"] * seconds_per_byte, 3)
 
-    async def _verify(self, order: do.Verify) -> dict[str, Any]:
+    async def _verify(self, command: do.Verify) -> dict[str, Any]:
         epoch = self._epoch()
         self._repair_is_open = False
         try:
-            counters, found = await self._find_differences(epoch, repair=order.repair)
+            counters, found = await self._find_differences(epoch, repair=command.repair)
         finally:
             if self._repair_is_open:
                 # The repair was interrupted. No log names the files that are half repaired, so everything must be
                 # compared.
                 self._post(on.Requested(ResyncRequest(by_person=False)))
-        result = self._outcome(counters, found) | {"repaired": order.repair}
+        result = self._outcome(counters, found) | {"repaired": command.repair}
         not_compared = counters["errors"] + counters["files_changing"]
-        differences = 0 if order.repair else result["differences"]
+        differences = 0 if command.repair else result["differences"]
         self._note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
-        self._post(on.VerifyEnded(order.session, differences, not_compared))
+        self._post(on.VerifyEnded(command.session, differences, not_compared))
         return result
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:

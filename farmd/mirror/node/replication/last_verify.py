@@ -41,7 +41,7 @@ class LastVerify:
         peer.handlers[_VERIFIED] = self._take
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
-        """Save what a verify has found, even if it is unfinished, and tell the peer.
+        """Save what a verify has found, even if it is unfinished, and notify the peer.
 
         A call without arguments says that the copies are equal.
         """
@@ -54,7 +54,7 @@ class LastVerify:
             _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
 
     def remind_peer(self) -> None:
-        """Tell the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
+        """Send the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
         if (self.differences or self._not_compared) and not self._is_damaged:
             self._peer.say(self._message())
 
@@ -96,7 +96,7 @@ class LastVerify:
         """The copies differ, `node` began the newest generation, and its disk could read everything."""
         return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
-    def trouble(self, *, in_sync: bool) -> str:
+    def in_words(self, *, in_sync: bool) -> str:
         """The finding in words; "" if there is none.
 
         Advice is added only if `in_sync`. The advice names verify and swap, which are refused otherwise.

@@ -46,7 +46,7 @@ _POLL_S = 1.0
 IDLE_WAIT_S = 10.0
 """Seconds that a resigning primary waits for programs to close their files. Then they get errors."""
 FORCED_IDLE_WAIT_S = 1.0
-"""As IDLE_WAIT_S, for an order with `force`. It is short, because a person's shell may never close its files."""
+"""As IDLE_WAIT_S, for a request with `force`. It is short, because a person's shell may never close its files."""
 
 
 class PrimarySide:
@@ -82,7 +82,7 @@ class PrimarySide:
         self._abandoned: ChildProcess | None = None
         """The last data path that was killed while it was stuck."""
         self.idle_wait_s = IDLE_WAIT_S
-        """FORCED_IDLE_WAIT_S if the last order to resign had `force`; otherwise IDLE_WAIT_S."""
+        """FORCED_IDLE_WAIT_S if the last request to resign had `force`; otherwise IDLE_WAIT_S."""
         self.last_stats: Message = {}
         """What `stats` returned last. While `stats` gets no answer, `unanswered_since_s` says when it first asked."""
 
@@ -289,7 +289,7 @@ class PrimarySide:
     async def stats(self) -> Message:
         """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
         self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
-        if self._child is not None and self._child.is_frozen:  # The data path may be too busy to tell.
+        if self._child is not None and self._child.is_frozen:  # The data path may be too busy to answer.
             self.last_stats["held_at_ns"] = time.monotonic_ns()
         if (answer := await self._do_if_mounted("stats")) or not self._mounted:
             self.last_stats = dict(answer.get("stats", {}))
@@ -316,7 +316,7 @@ class PrimarySide:
             raise TimeoutError("the peer is behind") from error
 
     async def received_is_synced(self) -> None:
-        """Tell the activity log that this node has synced the data it received before its promotion."""
+        """Notify the activity log that this node has synced the data it received before its promotion."""
         await self._do_if_mounted("log", received_is_synced=True)
 
     async def mark_everything(self) -> None:
@@ -377,11 +377,11 @@ class PrimarySide:
             await self._data_path().do("refuse")
         await asyncio.to_thread(image.drop)
 
-    async def _do_if_mounted(self, verb: str, **order: Any) -> Message:
-        """Give the data path an order. Returns {} if nothing is mounted or the order fails."""
+    async def _do_if_mounted(self, verb: str, **arguments: Any) -> Message:
+        """Give the data path a command. Returns {} if nothing is mounted or the command fails."""
         if self._child is not None and self._mounted:
             with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
-                return await self._child.do(verb, **order)
+                return await self._child.do(verb, **arguments)
         return {}
 
     def _data_path(self) -> ChildProcess:

@@ -105,7 +105,7 @@ class Resync:
         """Result of the last complete resync: plan, passes, bytes moved, names and seconds."""
         self.last_verify = LastVerify(config, peer, receiver_folder.parent)
         self.failures_for_room = 0
-        """How many resyncs in a row have failed on a full disk, since the last order to resync."""
+        """How many resyncs in a row have failed on a full disk, since the last request to resync."""
         self._pause_s = _FIRST_PAUSE_S
         self._last_pass_s = config.freeze_s
         """The time limit of the last pass. Each timeout doubles it, up to a maximum. A successful resync resets it.
@@ -180,7 +180,7 @@ class Resync:
         self._last_pass_s = self.config.freeze_s
 
     def forget_failures(self) -> None:
-        """A resync has succeeded, or a person has ordered one."""
+        """A resync has succeeded, or a person has asked for one."""
         self.failures_for_room, self._pause_s = 0, _FIRST_PAUSE_S
 
     def next_pause_s(self, error: Exception) -> float:

@@ -61,7 +61,7 @@ _SEARCH_S = 3.0
 
 
 class SecondarySide:
-    """Takes the connections that the primary has told it to expect, and gives each to the receiving child process.
+    """Takes the connections that the primary has announced, and gives each to the receiving child process.
 
     The primary sends a token in a message, and again on the new connection. Either may arrive first.
     """
@@ -83,7 +83,7 @@ class SecondarySide:
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
         self._child: ChildProcess | None = None
         self.last_child: ChildProcess | None = None
-        """The newest child, also after it was told to end. It cannot end while it waits for a disk."""
+        """The newest child, also after it was asked to end. It cannot end while it waits for a disk."""
         self._with_stream: ChildProcess | None = None
         """The child that got the last stream."""
         self._replaced: ChildProcess | None = None
@@ -106,7 +106,7 @@ class SecondarySide:
         """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
         """The core allows the primary to change this copy, and no snapshot is still being made."""
-        self.hindrance = ""
+        self.why_not_receiving = ""
         """Why `receiving` is False although the core allows it, for the primary's status."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if the sync that `begin_stopping` has begun fails."""
@@ -203,7 +203,7 @@ class SecondarySide:
         changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
         refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
         if kind.wire_name != message["kind"] or (changes and not self.receiving):
-            refusal = self.hindrance or "this node does not receive now"
+            refusal = self.why_not_receiving or "this node does not receive now"
         if refusal:
             sock.close()
             self._say({MESSAGE_NAME: "answer", "token": token, "error": refusal})
@@ -258,28 +258,28 @@ class SecondarySide:
     async def _run_pass(self, sock: socket.socket, message: Message) -> None:
         token, changes = message["token"], message["mode"] == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
-        order = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
-        order |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
-        order["name"] = ", ".join(map(str, self._config.paths))
+        arguments = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
+        arguments |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
+        arguments["name"] = ", ".join(map(str, self._config.paths))
         # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
         is_whole = changes and not message["only"]
-        order["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
-        if order["from_disk"]:
-            order["reads"] = Reads.CONTENTS
+        arguments["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
+        if arguments["from_disk"]:
+            arguments["reads"] = Reads.CONTENTS
         if self._child is not None and self._child is self._replaced:
             self._fail_outcomes("everything is compared instead")
             await self._end_replaced()
 
         async def begin() -> None:
-            if order["from_disk"]:
+            if arguments["from_disk"]:
                 await asyncio.to_thread(self._journal.watch_disk, self._root)
             child = await self._receiver(changes=changes)
             for part in names:
                 await child.do("names", token=token, paths=part)
-            await child.do("pass", sock.fileno(), **order)
+            await child.do("pass", sock.fileno(), **arguments)
 
         answer = await self._answer_after(token, sock, begin)
-        self._is_read_from_disk |= order["from_disk"] and "error" not in answer
+        self._is_read_from_disk |= arguments["from_disk"] and "error" not in answer
         if changes:
             self._distrust_if_failed(answer)
 
@@ -292,8 +292,8 @@ class SecondarySide:
             # that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
                 child = await self._receiver(changes=True)
-                order = {"root": self._root} | self._common_arguments(message["token"])
-                await child.do("receive-resync", sock.fileno(), differences.fileno(), **order)
+                arguments = {"root": self._root} | self._common_arguments(message["token"])
+                await child.do("receive-resync", sock.fileno(), differences.fileno(), **arguments)
 
         self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
 
@@ -351,13 +351,13 @@ class SecondarySide:
         try:
             await self._end_replaced()
             child = self._with_stream = await self._receiver(changes=True)
-            order: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
-            order |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
-            order["excluded"] = self._config.exclude
+            arguments: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
+            arguments |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
+            arguments["excluded"] = self._config.exclude
             if self._keys:
-                order["tls"] = self._keys.for_data_path(self._config.other)
+                arguments["tls"] = self._keys.for_data_path(self._config.other)
             with sock:
-                await child.do("receive", sock.fileno(), **order)
+                await child.do("receive", sock.fileno(), **arguments)
         except FarmError as error:
             self._drop_peer(f"this node could not receive the primary's changes: {error}")
 

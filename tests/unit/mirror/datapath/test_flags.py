@@ -62,7 +62,7 @@ def test_a_damaged_finding_still_doubts_the_copy(tmp_path: Path) -> None:
     restarted, _ = _on_node_two(tmp_path)
 
     assert restarted.doubts_this_copy(LED_BY_ONE)
-    assert "is damaged" in restarted.trouble(in_sync=True)
+    assert "is damaged" in restarted.in_words(in_sync=True)
 
 
 def test_a_secondary_that_cannot_write_the_finding_disconnects(tmp_path: Path) -> None:

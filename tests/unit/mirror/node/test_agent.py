@@ -42,7 +42,7 @@ from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import status as nodestatus
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.arbitration.addresses import AddressWatch
+from farmd.mirror.node.arbitration.addresses import AddressMonitor
 from farmd.mirror.node.arbitration.arbiters import Arbiter
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.local.child import ChildProcess, SpareChild
@@ -51,7 +51,7 @@ from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.snapshot import CopySnapshot
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import Resync, RunningWork, TooManyFindings
-from farmd.mirror.node.status import _trouble, _troubles, _why
+from farmd.mirror.node.status import _findings, _last_failure, _why
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
@@ -106,19 +106,19 @@ def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path:
     async def check() -> None:
         with full:
             agent = _agent(tmp_path)
-            await agent._ask_arbiter(ClaimRegister(claim, ordered=False))
+            await agent._ask_arbiter(ClaimRegister(claim, requested=False))
             agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node no longer serves", {}))
             await agent._ask_arbiter(ReadRegister())
-            assert cause in str(_trouble(agent, connected=False) or "")
+            assert cause in str(_last_failure(agent, connected=False) or "")
         await agent._ask_arbiter(ReadRegister())
-        assert str(_trouble(agent, connected=False) or "").startswith(
+        assert str(_last_failure(agent, connected=False) or "").startswith(
             "this node no longer serves; make sure that node 2 runs;"
         )
-        assert "promote the other node" in str(_trouble(agent, connected=True) or "")
+        assert "promote the other node" in str(_last_failure(agent, connected=True) or "")
         with patch("farmd.mirror.protocol.status._newer", return_value="this"):
-            assert "the other node" not in str(_trouble(agent, connected=True) or ""), "its copy lacks writes"
+            assert "the other node" not in str(_last_failure(agent, connected=True) or ""), "its copy lacks writes"
         with patch.object(nodestatus, "_peer_may_serve", return_value=True):
-            assert str(_trouble(agent, connected=True) or "") == "this node no longer serves"
+            assert str(_last_failure(agent, connected=True) or "") == "this node no longer serves"
 
     asyncio.run(check())
 
@@ -256,7 +256,7 @@ def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once()
             )
             await asyncio.sleep(0)  # All are sent before the child reads the first.
             child = ChildLoop(theirs)
-            child._orders = {"sizes": sizes}
+            child._commands = {"sizes": sizes}
             working = asyncio.create_task(asyncio.to_thread(child.run))
             try:
                 assert [answer["sizes"] for answer in await asked] == wanted
@@ -390,7 +390,7 @@ def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -
 
 def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Path) -> None:
     """A claim hangs at the old arbiter. The same claim must reach the new one, and only that one's answer counts."""
-    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.START), ordered=True)
+    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.START), requested=True)
     granted, denied = RegisterAnswer(True, Register()), RegisterAnswer(False, Register())
 
     async def run() -> list[Any]:
@@ -418,7 +418,7 @@ def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
     monkeypatch.setattr("farmd.mirror.node.arbitration.questions._CLAIM_DELAY_S", 0.2)
-    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), ordered=False)
+    claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), requested=False)
 
     async def run() -> None:
         primary, peer = _agent(tmp_path), _agent(tmp_path)
@@ -529,7 +529,7 @@ def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> 
         agent.core.handle(0, Recovered(True))
         agent.core.handle(0, Requested(Promote()))
         assert agent.core.phase is MirrorPhase.CLAIMING
-        await AddressWatch(agent, tmp_path)._poll()
+        await AddressMonitor(agent, tmp_path)._poll()
         assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
     asyncio.run(story())
@@ -541,7 +541,7 @@ def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_p
         agent, arbiter = _agent(tmp_path), AsyncMock()
         arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
         agent.arbiter, agent.peer.control = cast(Arbiter, arbiter), _Connection()
-        await AddressWatch(agent, tmp_path)._poll()
+        await AddressMonitor(agent, tmp_path)._poll()
         arbiter.read.assert_called_once()
 
     asyncio.run(story())
@@ -571,7 +571,7 @@ def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monk
 
     async def check() -> None:
         agent, orders = _agent(tmp_path), list[MirrorRequest]((Promote(), GiveUp(), Stop()))
-        answers = asyncio.gather(*(agent.order(order, 30) for order in orders), return_exceptions=True)
+        answers = asyncio.gather(*(agent.submit(order, 30) for order in orders), return_exceptions=True)
         await asyncio.sleep(0)
         await agent._carry_out_all([StartServing(), *map(RequestDone, orders)])
         assert await answers == [error, None, None]
@@ -589,7 +589,7 @@ def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
         agent = _agent(tmp_path)
         agent.config = replace(CONFIG, arbiter="file:/old")
         agent.core.handle(0, Recovered(True))
-        watch = AddressWatch(agent, tmp_path)
+        watch = AddressMonitor(agent, tmp_path)
         with monkeypatch.context() as broken:
             broken.setattr(
                 "farmd.mirror.node.arbitration.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", ""))
@@ -662,7 +662,7 @@ def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
             await primary.comparisons._verify(Verify(1, repair))
 
         def shown(*, in_sync: bool = True) -> str:
-            here, there = (_troubles(each, in_sync=in_sync, connected=True) for each in (primary, secondary))
+            here, there = (_findings(each, in_sync=in_sync, connected=True) for each in (primary, secondary))
             assert here == there
             assert here["has_disk_trouble"] == bool(here["trouble"])
             return str(here["trouble"])
@@ -706,7 +706,7 @@ def test_a_verify_that_cannot_look_again_keeps_what_it_found(
             monkeypatch.setattr(agent.resync, "run_pass", AsyncMock(side_effect=[outcomes[each] for each in passes]))
             with patch("time.time_ns", return_value=time.time_ns() + after_s * 10**9), pytest.raises(FarmError):
                 await agent.comparisons._verify(Verify(1, False))
-            return agent.resync.last_verify.trouble(in_sync=False)
+            return agent.resync.last_verify.in_words(in_sync=False)
 
         assert await verify(after_s=0) == "the last verify found 0 differences, and could not compare 1 name"
         assert await verify(after_s=100) == "the last verify found 1 difference"
@@ -780,7 +780,7 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
 @pytest.mark.root
 @pytest.mark.long
 def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockWatch.poll", lambda _: 100)
+    monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockMonitor.poll", lambda _: 100)
 
     async def story() -> None:
         primary, child = _agent(tmp_path).primary, await ChildProcess.start()
@@ -869,7 +869,7 @@ def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
         agent.config = agent.peer.config = replace(CONFIG, listen=f"127.0.0.1:{port}")
         agent.peer.listen()
         save(tmp_path, replace(CONFIG, listen=f"127.0.0.2:{port}"))
-        await AddressWatch(agent, tmp_path)._poll()
+        await AddressMonitor(agent, tmp_path)._poll()
         (await asyncio.open_connection("127.0.0.2", port))[1].close()
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection("127.0.0.1", port)
@@ -935,20 +935,20 @@ def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Pat
 def test_only_an_automatic_order_begins_after_its_callers_time(
     verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("farmd.mirror.node.calls.ORDER_S", 0)
+    monkeypatch.setattr("farmd.mirror.node.calls.REQUEST_S", 0)
     monkeypatch.setattr(PrimarySide, "is_mounted", True)
     monkeypatch.setattr(PrimarySide, "refuse_if_moved", AsyncMock())
     monkeypatch.setattr(AgentCalls, "_prepared", AsyncMock(return_value=Promote()))
-    monkeypatch.setattr(Agent, "order", order := AsyncMock())
+    monkeypatch.setattr(Agent, "submit", submit := AsyncMock())
 
     async def run() -> None:
         calls = AgentCalls(_agent(tmp_path))
         with raises_variant(PREPARATION_TIMED_OUT if verb == "promote" else SEARCH_TIMED_OUT):
             await calls.answer("order", {"verb": verb, "body": {}})
-        assert order.call_count == 0
+        assert submit.call_count == 0
         await calls.answer("order", {"verb": "promote", "body": {"by_itself": True}})
         await calls._hand_over(force=False)
-        assert order.call_count == 2
+        assert submit.call_count == 2
 
     asyncio.run(run())
 

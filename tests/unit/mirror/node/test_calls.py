@@ -15,8 +15,8 @@ from farmd.mirror.protocol.state import MirrorPhase
 def test_a_persons_promotion_waits_until_the_arbiter_has_answered_farmds_own() -> None:
     order, agent, phases = Promote(Accept.STALE), MagicMock(), []
     agent.core.phase = MirrorPhase.CLAIMING
-    agent.order = AsyncMock(side_effect=lambda *_: phases.append(agent.core.phase))
-    calls = MagicMock(_agent=agent, _order=lambda *_: order, _prepared=AsyncMock(return_value=order))
+    agent.submit = AsyncMock(side_effect=lambda *_: phases.append(agent.core.phase))
+    calls = MagicMock(_agent=agent, _request_for=lambda *_: order, _prepared=AsyncMock(return_value=order))
 
     async def promote() -> None:
         asyncio.get_running_loop().call_soon(setattr, agent.core, "phase", MirrorPhase.WAITING)

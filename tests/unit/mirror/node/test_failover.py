@@ -14,7 +14,7 @@ from farmd.base.errors import Refused
 from farmd.config.mirror.reader import MODULE_KEYS, Directory, MirrorConfig
 from farmd.findings.catalogue.agent import PEER_LACKS_ARBITER, PRIMARY_NEEDS_THIS_NODE
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
-from farmd.mirror.node.monitors.no_primary import PrimaryWatch
+from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerSaid
 from farmd.mirror.protocol.generation import Generation
@@ -53,7 +53,7 @@ def test_the_reading_shows_whether_an_arbiter_is_shared_and_its_name_does_not(
     asyncio.run(two.failover.read())
     two.failover.notify_peer()
 
-    assert [not each.failover.trouble() for each in (one, two)] == [is_shared] * 2
+    assert [not each.failover.why_unready() for each in (one, two)] == [is_shared] * 2
 
 
 def test_a_primary_that_is_cut_off_from_the_arbiter_may_hand_over() -> None:
@@ -90,7 +90,7 @@ def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> N
     one.peer.handlers["register"]({"place": CONFIG.arbiter})
 
     asyncio.run(one.failover.refuse_swap())
-    assert (one.failover.trouble(), one.failover.peer_arbiter) == ("", CONFIG.arbiter)
+    assert (one.failover.why_unready(), one.failover.peer_arbiter) == ("", CONFIG.arbiter)
 
 
 def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
@@ -99,7 +99,7 @@ def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
     two.failover.notify_peer()
 
     two.failover.refuse_promotion()
-    assert "node 2 has ack async" in one.failover.trouble()
+    assert "node 2 has ack async" in one.failover.why_unready()
 
 
 def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,7 +115,7 @@ def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypat
 
 def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> None:
     agent = MagicMock()
-    watch = PrimaryWatch(agent)
+    watch = PrimaryMonitor(agent)
     agent.core.phase = MirrorPhase.SECONDARY
     watch.note(PeerSaid(1, MagicMock(Hello, primary=True)))
     agent.core.phase = MirrorPhase.CLAIMING
@@ -134,5 +134,5 @@ def test_only_a_mirror_without_a_module_is_told_to_mend_its_arbiter(tmp_path: Pa
     one.arbiter.read.return_value = Register(Generation(3, 1))
     asyncio.run(one.failover.read())
 
-    assert f"generation {NOW}" in one.failover.trouble()
-    assert ("mirror.toml" in one.failover.trouble()) == (keys != MODULE_KEYS)
+    assert f"generation {NOW}" in one.failover.why_unready()
+    assert ("mirror.toml" in one.failover.why_unready()) == (keys != MODULE_KEYS)

@@ -187,10 +187,10 @@ def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
     (tmp_path / "register").write_bytes(encode_register(MIRROR, Register(G1, ONE, 1)))
     mine, theirs = Claim(G1, G2, ClaimReason.ALONE), Claim(G1, OTHER, ClaimReason.START)
 
-    assert asyncio.run(one.claim(mine, ordered=False)).granted
-    refused = asyncio.run(two.claim(theirs, ordered=True))
+    assert asyncio.run(one.claim(mine, requested=False)).granted
+    refused = asyncio.run(two.claim(theirs, requested=True))
     assert (refused.granted, refused.register.generation) == (False, G2)
-    assert asyncio.run(one.claim(mine, ordered=False)).granted, "the first answer may have been lost"
+    assert asyncio.run(one.claim(mine, requested=False)).granted, "the first answer may have been lost"
 
 
 def test_nobody_is_told_to_delete_the_register_of_a_mirror_that_still_runs(tmp_path: Path) -> None:
@@ -208,8 +208,8 @@ def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path:
     arbiter.note_own_generation(G1)
     start = Claim(G1, G2, ClaimReason.START)
 
-    assert not asyncio.run(arbiter.claim(start, ordered=False)).granted
-    assert asyncio.run(arbiter.claim(start, ordered=True)).granted
+    assert not asyncio.run(arbiter.claim(start, requested=False)).granted
+    assert asyncio.run(arbiter.claim(start, requested=True)).granted
     arbiter.note_own_generation(G1)
     assert asyncio.run(arbiter.read()).generation == G2, "a register never falls"
     arbiter.note_own_generation(BLANK)
@@ -227,7 +227,7 @@ def test_the_operators_register_outlasts_a_file_without_slots_and_a_file_that_ca
     arbiter.note_own_generation(G1)
     (tmp_path / "register.new").rmdir()
 
-    assert asyncio.run(arbiter.claim(Claim(G1, G2, ClaimReason.ALONE), ordered=False)).granted
+    assert asyncio.run(arbiter.claim(Claim(G1, G2, ClaimReason.ALONE), requested=False)).granted
 
 
 def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> None:
@@ -237,7 +237,7 @@ def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> 
         async with _registers(tmp_path / "registers", tmp_path / "keys") as place:
             voters = VoterConnections({ONE: place}, Keys(tmp_path / f"keys/node-{node}").client, WITNESS)
             arbiter = StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), MIRROR.hex(), MIRROR, node)
-            answer = await arbiter.claim(Claim(BLANK, new, ClaimReason.START), ordered=True)
+            answer = await arbiter.claim(Claim(BLANK, new, ClaimReason.START), requested=True)
             await voters.close()
             return answer
 
@@ -514,7 +514,7 @@ def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
             for wrong, why in ((forged, f"not for {node_name(other)}"), (b"", "0 bytes"), (b"no register", "11 bytes")):
                 ask = VoterAsk(name, voter_set_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
                 assert await line.ask(ask) == (ONE, None)
-                assert why in line.trouble
+                assert why in line.failure
                 assert disk.answer(VoterAsk(name)).cell.value == theirs
             # Who comes too late writes the other node's value again, under its own ballot.
             assert await swap(me, b"", mine) == theirs
@@ -558,12 +558,12 @@ def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str
         called.listen()
         calls.connect()
         for _ in range(1500):
-            if called.trouble and calls.trouble:
+            if called.failure and calls.failure:
                 break
             await asyncio.sleep(0.02)
         await called.close()
         await calls.close()
-        return called.trouble, calls.trouble
+        return called.failure, calls.failure
 
     called, calls = asyncio.run(troubles())
     how = "was refused" if differs == "mirror" else "ended"  # With other keys it is the caller that refuses.
@@ -591,13 +591,13 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
                 greeting = asyncio.create_task(peer._greeted(called))
                 await asyncio.sleep(0)  # The task reads the greeting, and then waits for TLS.
             await greeting
-        return peer.trouble
+        return peer.failure
 
     told = asyncio.run(call_and_die())
     assert "the caller closed the connection" in told
     assert "key" not in told
     assert "refused" not in told
-    peer.trouble = "the peer closed the connection"
+    peer.failure = "the peer closed the connection"
     assert asyncio.run(call_and_die()) == "the peer closed the connection"
 
 
@@ -611,7 +611,7 @@ def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> Non
         called = server.accept()[0]
     called.setblocking(False)
     asyncio.run(peer._greeted(called))
-    assert (peer.trouble, called.fileno()) == ("", -1)
+    assert (peer.failure, called.fileno()) == ("", -1)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])

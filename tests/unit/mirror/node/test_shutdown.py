@@ -31,7 +31,7 @@ def _agent(tmp_path: Path, *, has_module: bool = False, serves: bool = True) -> 
     folder = tmp_path / "mirrors" / "m"
     folder.mkdir(parents=True)
     (folder / WANTED).touch()
-    return MagicMock(config=config, folder=folder, order=AsyncMock(), primary=MagicMock(is_mounted=serves))
+    return MagicMock(config=config, folder=folder, submit=AsyncMock(), primary=MagicMock(is_mounted=serves))
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_only_a_primary_without_a_module_waits_for_other_services(
 
     asyncio.run(program._stop_by_signal(agent))
 
-    assert (systemctl.call_count, agent.order.await_count) == (len(answers), 1)
+    assert (systemctl.call_count, agent.submit.await_count) == (len(answers), 1)
     assert told.call_count == sum("shutdown.target" in str(answer) for answer in answers), "else systemd kills it"
 
 

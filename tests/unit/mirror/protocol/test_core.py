@@ -631,7 +631,7 @@ def test_a_primary_leaves_no_register_behind_that_names_its_peers_copy() -> None
     old = node.record.generation
     assert _said(node.handle(0, ChangedToOperator(old))) == [Done]
     claim = _claim(node.handle(0, PeerSaid(1, Consistent(old))))
-    answer = decide_by_operator(Register(old, ONE), claim, ONE, ordered=False)
+    answer = decide_by_operator(Register(old, ONE), claim, ONE, requested=False)
     assert Done in _said(node.handle(0, ClaimAnswered(claim, answer)))
     assert node.record.generation == claim.new != old
     assert node.handle(0, ChangedToOperator(old)) == []
@@ -983,9 +983,9 @@ def test_of_two_claims_from_one_generation_one_is_granted_and_repeated_as_often_
 def test_the_operators_register_moves_for_a_lost_peer_and_for_orders_only() -> None:
     register = Register(G1, ONE, 1)
 
-    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.ALONE), ONE, ordered=False).granted
-    assert not decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=False).granted
-    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, ordered=True).granted
+    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.ALONE), ONE, requested=False).granted
+    assert not decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, requested=False).granted
+    assert decide_by_operator(register, Claim(G1, G2, ClaimReason.START), ONE, requested=True).granted
     assert own_register_after(register, G2, TWO).generation == G2
     assert own_register_after(Register(G2, ONE, 2), G1, TWO).generation == G2
 
