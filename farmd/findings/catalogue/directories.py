@@ -3,7 +3,7 @@
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR
-from farmd.findings.catalogue.tools import CERTBOT_MISSING
+from farmd.findings.catalogue.system import FILE_UNREADABLE, PROGRAM_MISSING
 from farmd.findings.finding import refusal
 
 GUARD_MOUNTS_FAILED = refusal("guard-mounts-failed", "farmctl mirror cover", "{cause}", "Fix that, then run it again")
@@ -35,11 +35,8 @@ DIRECTORY_UNREACHABLE = refusal(
     "needed",
     raises=FarmError,
 )
-IDENTITIES_UNREADABLE = refusal(
-    "directory-identities-damaged",
-    "{path}",
-    "it cannot be read: {cause}",
-    "Find out what happened to this file's disk. "
+IDENTITIES_UNREADABLE = FILE_UNREADABLE.variant(
+    remedy="Find out what happened to this file's disk. "
     "Remove the file only if the mirrored directories were not replaced, and their usual disks are mounted",
     raises=FarmError,
 )
@@ -127,7 +124,7 @@ IMAGE_NOT_FILLED = refusal(
     raises=KernelError,
 )
 IMAGE_TOOL_FAILED = IMAGE_NOT_FILLED.variant(text="{program} failed ({cause})", remedy="Fix that; no file is lost")
-MKFS_MISSING = CERTBOT_MISSING.variant(about="{program}", remedy="{remedy}")
+MKFS_MISSING = PROGRAM_MISSING.variant(text="it is not installed", raises=FarmError)
 IMAGE_CANNOT_GROW = refusal(
     "image-cannot-grow",
     "{path}",
