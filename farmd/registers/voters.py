@@ -69,7 +69,7 @@ class VoterConnections:
         finally:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
 
-    async def trouble_of(self, voter: NodeId, within_s: float) -> str:
+    async def failure_of(self, voter: NodeId, within_s: float) -> str:
         """Why `voter` could not vote now; "" if it could."""
         line = next(line for line in self._lines if line.voter == voter)
         with suppress(TimeoutError):

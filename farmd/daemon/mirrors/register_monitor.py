@@ -62,6 +62,6 @@ class RegisterMonitor(Controller):
         me, peer, modules = self._me, voter.name, self._modules
         if peer != me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
             return [VOTER_UNREACHABLE(module=one, me=me, peer=peer, port=REGISTER_PORT, unit=UNIT) for one in modules]
-        if cause := await self._connections.trouble_of(voter.id, _ANSWER_S):
+        if cause := await self._connections.failure_of(voter.id, _ANSWER_S):
             return [VOTER_UNUSABLE(module=one, peer=peer, cause=cause, unit=UNIT) for one in modules]
         return []

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Covers the replicated directories on both nodes, so that programs cannot write to a copy without the mirror.
 
+The manual calls a *cover* a guard mount. The code keeps the word of `farmctl mirror cover` and `farm-cover.service`.
+
     DIRECTORY       the cover: an empty read-only file system with a text that says why. The primary mounts over it
     MOUNTS/apart/backing
                     the backing directory (the real one, under the cover), for the mirror's own processes

@@ -408,11 +408,11 @@ def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
     async def life() -> None:
         async with asyncio.timeout(20), _asking(folder, node) as (voters, store):
             watching = asyncio.create_task(server.watch_disk())
-            while f"its disk refuses writes in {probe.parent}" not in await voters.trouble_of(node, 5):
+            while f"its disk refuses writes in {probe.parent}" not in await voters.failure_of(node, 5):
                 assert not watching.done()
             assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"one") is not None
             probe.rmdir()
-            while await voters.trouble_of(node, 5):
+            while await voters.failure_of(node, 5):
                 assert not watching.done()
             watching.cancel()
 
@@ -436,10 +436,10 @@ def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(folder: Path, mon
     async def life() -> None:
         async with asyncio.timeout(20), _asking(folder, node) as (voters, _):
             watching = asyncio.create_task(server.watch_disk())
-            while "its disk hangs" not in await voters.trouble_of(node, 5):
+            while "its disk hangs" not in await voters.failure_of(node, 5):
                 assert not watching.done()
             thawed.set()
-            while await voters.trouble_of(node, 5):
+            while await voters.failure_of(node, 5):
                 assert not watching.done()
             watching.cancel()
 

@@ -58,7 +58,7 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
 
     turn_with_the_loop(monkeypatch)
     monkeypatch.setattr(register_monitor, "refusal", refusal)
-    monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(return_value=""))
+    monkeypatch.setattr(VoterConnections, "failure_of", AsyncMock(return_value=""))
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.run(story())
     assert tell.call_count == bool(shown_s)
@@ -86,6 +86,6 @@ def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(monkeypatch: py
 
     turn_with_the_loop(monkeypatch)
     monkeypatch.setattr(register_monitor, "refusal", AsyncMock(return_value=None))
-    monkeypatch.setattr(VoterConnections, "trouble_of", AsyncMock(side_effect=lambda one, _: troubles.get(one, "")))
+    monkeypatch.setattr(VoterConnections, "failure_of", AsyncMock(side_effect=lambda one, _: troubles.get(one, "")))
     with asyncio.Runner(loop_factory=HurriedLoop) as runner:
         runner.run(story())

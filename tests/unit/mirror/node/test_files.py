@@ -472,7 +472,7 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
         ) as on:
             voters = VoterConnections({ONE: on.sockets[0].getsockname()}, tls, WITNESS)
             try:
-                is_refused = bool(await voters.trouble_of(ONE, 30))
+                is_refused = bool(await voters.failure_of(ONE, 30))
                 assert is_refused != caller.startswith("node")
                 await voters.carry_out(Change(MIRROR.hex(), b"", mine, lambda: 7), 0.2 if is_refused else 30)
             except PeerError:
