@@ -415,7 +415,8 @@ class Crash(BaseException):
     pass
 
 
-def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cluster, monkeypatch):
+@pytest.mark.parametrize("stride", [4, pytest.param(1, marks=pytest.mark.long)])
+def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cluster, monkeypatch, stride):
     """The excluded directory makes the switch take several renames."""
     cluster = make_cluster(2, replace(SITE, exclude=("/cache",)))
     one, two = cluster.agents
@@ -436,12 +437,12 @@ def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cl
     for module, name in ((trees, "move"), (trees, "flush"), (store, "replace_file"), (live, "_swap")):
         monkeypatch.setattr(module, name, crashing(getattr(module, name)))
     monkeypatch.setattr(Transaction, "__exit__", lambda *_: None)
-    for steps in range(100):
+    for steps in range(0, 100, stride):
         old = contents(two.site)
         cluster.view(one)
         for name in ("index.html", "css/site.css", f"img/{steps}/new"):
             one.write(name, f"version {steps}")
-        shutil.rmtree(one.site / f"img/{steps - 1}", ignore_errors=True)
+        shutil.rmtree(one.site / f"img/{steps - stride}", ignore_errors=True)
         one.do()
         cluster.view(one, two)
         two.poll()
