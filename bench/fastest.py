@@ -89,8 +89,7 @@ def _keepalived(lab: Lab, advert_ms: int, kills: int) -> dict[str, Any]:
     for _ in range(kills):
         with Observer(lab.plan) as observer, Prober(lab.plan, flows, takeover.RATE, moves=True):
             time.sleep(0.5 + random.random() * 0.2)  # The fault must not be in step with adverts.
-            fault_ns = time.time_ns()
-            lab.link_down(master)
+            fault_ns = takeover.pull_cable(lab.plan, master)
             first_ms = takeover.wait_taken(observer, master, fault_ns).first_ms
         if first_ms is None:
             raise SystemExit(f"keepalived with adverts every {advert_ms} ms has not taken over")

@@ -26,6 +26,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench.report import publish, table
+from bench.takeover import pull_cable
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import MAX_VOTERS, TIMINGS
 from farmd.lab import netns, probe
@@ -201,8 +202,7 @@ def fail_over(farm: Farm, serving: list[str], victim: str) -> Failover:
             raise FarmError(victim, "it has answered no probe", "Read its log")
         with Prober(plan, its[:_SAMPLED], _RATE):
             time.sleep(1.0)
-            fault_ns = time.time_ns()
-            farm.lab.link_down(victim)
+            fault_ns = pull_cable(plan, victim)
             time.sleep(TIMINGS[plan.timing].lease_ms / 1000 + 2.5)
         all_ms, doubles = probe.takeover_of(observer, victim, fault_ns).all_ms, observer.observation().doubles
     _wait_for_owners(farm, serving, seconds=30)

@@ -15,8 +15,11 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import fcntl
 import os
 import random
+import socket
+import struct
 import sys
 import tempfile
 import time
@@ -27,7 +30,7 @@ from typing import Any
 
 from bench.report import publish, spread, table
 from farmd.base.errors import FarmError, TimedOut
-from farmd.lab import probe
+from farmd.lab import netns, probe
 from farmd.lab.farm import Farm, event_ns
 from farmd.lab.lab import Lab
 from farmd.lab.load import Load
@@ -46,6 +49,8 @@ MOST_SLOWER = 1.05
 """Than the previous release, by the median."""
 _WARM_UP_S = 1.2
 _PATIENCE_S = 10.0
+_IFREQ = struct.Struct("16sH22x")
+_SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,8 +143,7 @@ def kill(farm: Farm, observer: Observer, victim: str) -> Kill:
     last = farm.last_event(survivors[0])
     with Prober(plan, sample(farm, observer, victim), RATE):
         time.sleep(_WARM_UP_S + random.random() * 0.2)  # the fault must not be in step with heartbeats
-        fault = time.time_ns()
-        farm.lab.link_down(victim)
+        fault = pull_cable(plan, victim)
         taken = wait_taken(observer, victim, fault)
         time.sleep(0.5)
     farm.wait_serving(survivors)
@@ -164,6 +168,16 @@ def sample(farm: Farm, observer: Observer, victim: str) -> list[Flow]:
     if len(flows) < SAMPLED:
         raise FarmError(victim, f"it answered only {len(flows)} probes", "Is the farm balanced?")
     return random.sample(flows, SAMPLED)
+
+
+def pull_cable(plan: LabPlan, victim: str) -> int:
+    """As `Lab.link_down`; returns the time just before. To start `ip` would take a third of the shortest lease."""
+    port = plan.host(victim).links[0].port.encode()
+    with netns.in_namespace(plan.switch, socket.socket) as ask:
+        _, flags = _IFREQ.unpack(fcntl.ioctl(ask, _SIOCGIFFLAGS, _IFREQ.pack(port, 0)))
+        fault_ns = time.time_ns()
+        fcntl.ioctl(ask, _SIOCSIFFLAGS, _IFREQ.pack(port, flags & ~_IFF_UP))
+    return fault_ns
 
 
 def wait_taken(observer: Observer, victim: str, fault_ns: int) -> probe.Takeover:
