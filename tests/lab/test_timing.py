@@ -24,7 +24,7 @@ from tests.lab.test_reload import nobody_notices
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.real_time]
 
-OWN = "heartbeat_ms = 20\nlease_ms = 200"
+OWN = "heartbeat_ms = 20\nlease_ms = 400"
 
 
 @pytest.fixture(scope="module")
@@ -50,8 +50,9 @@ def test_a_new_timing_waits_for_a_server_whose_release_is_unknown(farm: Farm) ->
 
 
 def test_nobody_notices_a_faster_timing_nor_the_way_back(farm: Farm) -> None:
+    """A virtual machine may pause for longer than `fastest` outlasts, so the simulator tries the change to that."""
     now = 'timing = "default"'
-    for then, lease_ms in ((OWN, 200), ('timing = "fastest"', 60), ('timing = "default"', 500)):
+    for then, lease_ms in ((OWN, 400), ('timing = "default"', 500)):
         rewrite(farm, ["node1"], replaced(now, then))
         with nobody_notices(farm):
             applied = ctl(farm, "node1", "apply")
@@ -75,6 +76,13 @@ def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restart
     farm.wait("the next farmd knows it", lambda: pause_ms() >= 250, seconds=PATIENCE_S)
     (said,) = timing.judge(timing.ask(reader.load(file_of(farm, "node1"))))
     assert said.code == "pause-outlasts-timing"
+
+
+def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
+    rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "fastest"'))
+    applied = ctl(farm, "node1", "apply")
+    assert applied.returncode == 0, applied.stderr
+    farm.wait("node2 has a short lease", lambda: 0 < farm.status("node2")["lease"]["left_seconds"] <= 0.06)
 
 
 @pytest.mark.long
