@@ -46,18 +46,11 @@ def closest(word: str, known: Sequence[str]) -> str:
 
 
 def with_node_name(node: str, text: str) -> str:
-    """Put the name `node` in place of "this node", "this server" and "this copy" in a text from that node."""
+    """Put the name `node` in place of "this node", "this server" and "this copy" in a text from that node.
+
+    Only for showing it among the texts of other nodes. A text with other words stays as it is, and is still true.
+    """
     return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
-
-
-def sentences_of(text: str) -> list[str]:
-    """The sentences of any text, without their full stops."""
-    return text.removesuffix(".").split(". ")
-
-
-def without_details(clause: str) -> str:
-    """What stands before the first colon."""
-    return clause.partition(":")[0]
 
 
 def said_of(subject: str, clause: str) -> str:

@@ -96,8 +96,8 @@ def is_refused_takeover(text: str) -> bool:
 
 
 def cause_of_refusal(text: str) -> str:
-    """The cause of an event `module.refused` without the value `cause`."""
-    return text.partition(": ")[2]
+    """For a story, the cause of an event `module.refused` without a code: without the details after a colon."""
+    return text.partition(": ")[2].partition(":")[0].replace("this copy", "its copy")
 
 
 def former_owners(cause: str) -> list[str]:
@@ -110,10 +110,21 @@ def waits_for_module(cause: str, module: str) -> bool:
     return f"module {module} is" in cause
 
 
+def sentences_in(text: str) -> list[str]:
+    """The sentences of a story that was stored as one text, as before 0.5.0."""
+    return text.removesuffix(".").split(". ") if text else []
+
+
 def completed_story(story: StoryData) -> StoryData:
-    """A story, with the keys that the first release did not store."""
-    if "present" in story:
+    """A story, with the keys that earlier releases did not store."""
+    if "sentences" in story:
         return story
+    story = story if "present" in story else _with_present(story)
+    past = sentences_in(story["text"].removesuffix(story["present"]))
+    return {**story, "sentences": sentences_in(story["text"]), "lasting": len(past)}
+
+
+def _with_present(story: StoryData) -> StoryData:
     text = story["text"]
     present = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
     left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))

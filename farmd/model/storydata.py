@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
 
@@ -53,11 +54,15 @@ class StoryData(TypedDict):
     columns: list[str]
     rows: list[StoryRow]
     silent: list[str]
-    """Nodes that could not tell yet what they did."""
+    """Nodes that could not report yet what they did."""
     codes: NotRequired[list[str]]
-    """The codes of the findings that its events tell of. `farmctl help CODE` explains one."""
+    """The codes of the findings that its events report. `farmctl help CODE` explains one."""
+    sentences: NotRequired[list[str]]
+    """`text`, sentence by sentence, without the full stops."""
+    lasting: NotRequired[int]
+    """How many of the first sentences stay true. The others are `present`."""
     present: NotRequired[str]
-    """The end of `text` that was true only when the story was told, such as that a service is not healthy yet."""
+    """The end of `text` that was true only when the story was written, such as that a service is not healthy yet."""
     departed: NotRequired[str]
     """The node whose planned departure is the cause; "" if there is another cause."""
     was_rebooted: NotRequired[bool]
@@ -70,7 +75,17 @@ class StoryList(TypedDict):
     stories: list[StoryData]
 
 
+def text_of(sentences: Sequence[str]) -> str:
+    """The sentences, each with its full stop."""
+    return " ".join(f"{one}." for one in sentences)
+
+
 def past_of(story: StoryData) -> str:
     """Its text without the end `present`."""
-    text, present = story["text"], story["present"]
-    return text.removesuffix(present)
+    return text_of(story["sentences"][: story["lasting"]])
+
+
+def with_sentences(story: StoryData, lasting: Sequence[str], present: Sequence[str] = ()) -> StoryData:
+    """`story` with another text."""
+    sentences, end = [*lasting, *present], f" {text_of(present)}" if present else ""
+    return {**story, "text": text_of(sentences), "sentences": sentences, "lasting": len(lasting), "present": end}

@@ -138,13 +138,13 @@ def archive_of(farm_toml: Path) -> RevisionArchive:
 def finish(
     farm_toml: Path,
     archive: RevisionArchive,
-    tell: Callable[[str], None] = lambda _: None,
+    emit: Callable[[str], None] = lambda _: None,
     own: str | None = None,
     reloaded: Iterable[ClusterFiles] = (),
 ) -> bool:
     """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
 
-    An unapplied edit is saved first, and `tell` is told where. Files that a reload has put in force
+    An unapplied edit is saved first, and `emit` reports where. Files that a reload has put in force
     (`reloaded`) are no such edit. `own` and errors: see `put`.
     """
     newest = archive.newest()
@@ -163,7 +163,7 @@ def finish(
         if own or not (saved and is_unedited):
             saved.append(_save(farm_toml.with_name(EDITED), text))
     for kept in saved:
-        tell(f"{_shown(kept)} was edited here and not applied: the edit is now {kept}")
+        emit(f"{_shown(kept, 'a ')} was edited here and not applied: the edit is now {kept}")
     put(newest.revision.files, farm_toml, own)
     _mark(saved)
     with writing(farm_toml, "See `df`"):
@@ -211,12 +211,12 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     saved = [_save(farm_toml.with_name(name), data) for name, data in edits.items()] + _save_modules(farm_toml, known)
     put(back, farm_toml, own=used.farm_toml)
     _mark(saved)
-    places = "".join(f"; the edited {_shown(kept).removeprefix('a ')} is kept as {kept}" for kept in saved)
+    places = "".join(f"; the edited {_shown(kept)} is kept as {kept}" for kept in saved)
     return f"farmd has restored the configuration from before the edit{places}"
 
 
-def _shown(kept: Path) -> str:
-    return "a module" if kept.name == EDITED_MODULES else kept.stem
+def _shown(kept: Path, article: str = "") -> str:
+    return f"{article}module" if kept.name == EDITED_MODULES else kept.stem
 
 
 def _save(kept: Path, edit: bytes) -> Path:

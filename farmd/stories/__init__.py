@@ -4,10 +4,10 @@
 `book` says which events begin a story and when it is over, `sentence` says what happened, `timeline` shows the nodes:
 all three are pure. `notice` sends the text by mail and webhook. `farmd.daemon.admin.stories` joins them.
 
-Each failover has one teller, so people get one message: the lowest node of the new view, or a module's own node. A
-story ends after four quiet seconds or ten minutes; after eight seconds people get a first message. The teller asks all
+Each failover has one author, so people get one message: the lowest node of the new view, or a module's own node. A
+story ends after four quiet seconds or ten minutes; after eight seconds people get a first message. The author asks all
 nodes what they did, and corrects for their clocks. A lost node is asked when it is back, which turns "fell silent" into
-its cause. A story that farmd was following when it was killed is not told; its events stay in the log.
+its cause. A story that farmd was following when it was killed is not written; its events stay in the log.
 
 One log for the whole cluster was rejected: nodes would have to agree on it while they lose each other.
 """

@@ -3,15 +3,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from typing import Any
 
+from farmd.findings.legacy import former_owners, sentences_in
 from farmd.stories.moments import Moment
 
 QUIET_MS = 4_000
 """A story is over when nothing more has happened to its subject for this time."""
 FIRST_MS = 8_000
-"""A story that goes on is told after this time, as far as it is known. It is told again when it is over."""
+"""A story that goes on is reported after this time, as far as it is known. It is reported again when it is over."""
 LONGEST_MS = 600_000
 """After this time a story is over in any case. What comes later is another story."""
 BEFORE_MS = 30_000
@@ -30,7 +32,7 @@ UNSERVED_MS = "unserved_ms"
 UNWATCHED = "unwatched"
 """In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
 SWAP = "module.swap_requested"
-"""A person has ordered a handover. If the event has a cause, the other node has asked for it, after a failure."""
+"""A person's command for a handover. If the event has a cause, the other node has asked for it, after a failure."""
 _TRIAL = "module.trial_requested"
 STANDBY = "module.standby"
 """This event belongs to no story: stories take each node that has events of a module for a node that ran it."""
@@ -83,18 +85,26 @@ class Draft:
     began_ms: int
     last_ms: int
     ordered: bool
-    """A person wanted it."""
+    """A person's command began it."""
     kind: str = ""
     """The kind of event with which it began."""
     awaits: str = ""
     """The story is not over before an event whose kind begins with this text; "" if it waits for none."""
     is_over: bool = False
     is_told: bool = False
-    """Whether it was told while it still went on."""
-    known: str = ""
-    """The text of this story that people have been told already."""
+    """Whether it was reported while it still went on."""
+    known: tuple[str, ...] = ()
+    """The sentences of this story that people have been sent already."""
     late_ms: int = 0
-    """How late farmd heard of its first event. The times after which it is told count from then."""
+    """How late farmd heard of its first event. The times after which it is reported count from then."""
+
+    @classmethod
+    def restored(cls, stored: Mapping[str, Any]) -> Draft:
+        """From the JSON of `asdict`, also that of an earlier release. Raises LookupError and TypeError."""
+        known = stored.get("known", ())
+        fields: dict[str, Any] = {**stored, "nodes": tuple(stored["nodes"])}
+        fields["known"] = tuple(sentences_in(known) if isinstance(known, str) else known)
+        return cls(**fields)
 
     @property
     def may_begin_earlier(self) -> bool:
@@ -128,7 +138,7 @@ class StoryBook:
                 one for one in self._open if one.kind != "lease.lost" or moment.at_ms - one.began_ms > _BLINK_MS
             ]
         module = moment.module
-        ordered = moment.kind.endswith("_requested")
+        is_command = moment.kind.endswith("_requested")
         leaves = moment.kind == "module.share" and not moment.data["serves"]
         for draft in self._open:  # A takeover right after a swap or a trial is a failure, and its own story.
             draft.is_over |= draft.kind in (SWAP, _TRIAL) and (draft.module, moment.kind) == (module, TAKEOVER)
@@ -139,15 +149,15 @@ class StoryBook:
                 is_met = moment.kind.startswith(draft.awaits) or (draft.kind, moment.kind) == _IN_VAIN
                 draft.awaits = _awaited(draft, moment) or ("" if is_met else draft.awaits)
                 draft.ordered = draft.ordered and not (moment.kind in TROUBLES and moment.kind.startswith("module."))
-        if moment.kind not in TROUBLES and not ordered and not leaves:
+        if moment.kind not in TROUBLES and not is_command and not leaves:
             return
         if module and moment.kind == "service.silent":
             return  # The module says itself why it does not serve; it may just be starting.
         if not any(draft.module == module and self._me in draft.nodes for draft in going_on):
-            self._begin(number, moment, module, self._me, ordered=ordered and not moment.cause)
+            self._begin(number, moment, module, self._me, is_command=is_command and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
-        """The stories to be told now. Those that are over are removed from the book."""
+        """The stories to be reported now. Those that are over are removed from the book."""
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
             if draft.is_over or (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
@@ -176,13 +186,18 @@ class StoryBook:
                 draft.nodes = tuple(dict.fromkeys((*draft.nodes, node)))
                 draft.last_ms = moment.at_ms + moment.late_ms
                 return
-        self._begin(number, moment, "", node, ordered=False)
+        self._begin(number, moment, "", node, is_command=False)
 
-    def _begin(self, number: int, moment: Moment, module: str, node: str, *, ordered: bool) -> None:
+    def _begin(self, number: int, moment: Moment, module: str, node: str, *, is_command: bool) -> None:
         ident = f"{self._me}-{number}"
-        draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms + moment.late_ms, ordered, moment.kind)
+        draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms + moment.late_ms, is_command, moment.kind)
         draft.awaits, draft.late_ms = _awaited(draft, moment), moment.late_ms
         self._open.append(draft)
+
+
+def former_owners_of(takeover: Moment) -> list[str]:
+    """The nodes that ran the module before this event."""
+    return list(takeover.data[FORMER_OWNERS]) if FORMER_OWNERS in takeover.data else former_owners(takeover.cause)
 
 
 def has_gone_again(moments: Iterable[Moment]) -> bool:

@@ -5,9 +5,27 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from farmd.findings.legacy import is_refused_takeover
+from farmd.findings.catalogue.roles import (
+    BOTH_REPLICAS_NEW,
+    REPLICA_DIFFERS,
+    REPLICA_HALF_SYNCED,
+    REPLICA_RESTORED,
+    REPLICA_STALE,
+    REPLICAS_DIVERGED,
+)
+from farmd.findings.legacy import cause_of_refusal, is_refused_takeover
 from farmd.stories.book import TAKEOVER, UNSERVED_MS, Draft
 from farmd.stories.moments import Moment
+
+_REFUSALS = {
+    REPLICA_STALE.code: "its copy is stale",
+    REPLICA_RESTORED.code: "its copy was restored to an earlier moment",
+    REPLICA_HALF_SYNCED.code: "its copy is half-synced",
+    REPLICA_DIFFERS.code: "the last verify found that its copy differs from the other one",
+    BOTH_REPLICAS_NEW.code: "its copy is new or was given up",
+    REPLICAS_DIVERGED.code: "split brain",
+}
+"""A story's few words for the refusals whose own text is long."""
 
 
 def has_caught_up(draft: Draft, moments: Sequence[Moment]) -> bool:
@@ -26,18 +44,27 @@ def not_taken_over(moments: Sequence[Moment]) -> list[str]:
     lost |= {one.module for one in moments if one.kind == "module.refused" and _is_of_promotion(one)}
     # Of all takeovers, only that of a mirror module says for how long nobody was primary.
     lost |= {one.module for one in moments if one.kind == TAKEOVER and UNSERVED_MS in one.data}
-    ordered = {one.module for one in moments if one.kind == "module.prim_requested"}
-    return sorted(lost - ({one.mirror for one in moments if one.kind == "mirror.primary"} - ordered))
+    by_hand = {one.module for one in moments if one.kind == "module.prim_requested"}
+    return sorted(lost - ({one.mirror for one in moments if one.kind == "mirror.primary"} - by_hand))
 
 
 def _is_of_promotion(refusal: Moment) -> bool:
     return refusal.data["verb"] == "promote" if "verb" in refusal.data else is_refused_takeover(refusal.text)
 
 
-def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> str:
-    """A sentence if a person has made the draft's node primary and accepted a loss; else ""."""
+def why_refused(refusal: Moment) -> str:
+    """The cause of an event `module.refused`, in short."""
+    if (code := refusal.data.get("code")) is None:
+        return refusal.cause or cause_of_refusal(refusal.text)
+    # Only a refusal about the own half-synced copy says whether a snapshot of it is kept.
+    is_of_peer = code == REPLICA_HALF_SYNCED.code and "kept" not in refusal.data["values"]
+    return _REFUSALS[code] if code in _REFUSALS and not is_of_peer else str(refusal.data["why"])
+
+
+def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
+    """A sentence if a person has made the draft's node primary and accepted a loss."""
     for one in moments:
         is_own = (one.node, one.module) == (draft.nodes[0], draft.module) and one.at_ms >= draft.began_ms
         if is_own and (word := one.data.get("accept")) in ("stale", "inconsistent"):
-            return f" A person forced its start with --accept {word}, so writes of the other server may be missing."
-    return ""
+            return (f"A person forced its start with --accept {word}, so writes of the other server may be missing",)
+    return ()

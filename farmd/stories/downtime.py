@@ -50,8 +50,8 @@ def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container
     return [one.at_ms for one in about[-1:] if one.kind != "member.joined" and one.at_ms < asked_ms]
 
 
-def again(draft: Draft, moments: Sequence[Moment]) -> str:
-    """A sentence about the module's further failures in this story, each after it had served again; "" without any."""
+def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
+    """A sentence if the module failed again in this story, after it had served again."""
     causes, serves = [], False
     for one in moments:
         if (one.node, one.module) != (draft.nodes[0], draft.module) or one.at_ms < draft.began_ms:
@@ -61,7 +61,7 @@ def again(draft: Draft, moments: Sequence[Moment]) -> str:
                 causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)
             serves = bool(one.data.get("serves"))
         elif one.kind == "module.hands_over" or (one.kind.endswith("_requested") and not one.cause):
-            serves = False  # What follows an order or a drain is not a failure.
+            serves = False  # What follows a command or a drain is not a failure.
     if not causes:
-        return ""
-    return f" It failed {len(causes) + 1} times in all, later because {', and because '.join(dict.fromkeys(causes))}."
+        return ()
+    return (f"It failed {len(causes) + 1} times in all, later because {', and because '.join(dict.fromkeys(causes))}",)

@@ -13,7 +13,7 @@ from farmd.model.answers import EventData
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """An event of one node. `at_ms` is UTC since 1970, by the clock of the node that tells the story."""
+    """An event of one node. `at_ms` is UTC since 1970, by the clock of the node that writes the story."""
 
     node: str
     at_ms: int

@@ -16,7 +16,6 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
-from farmd.base.phrases import sentences_of
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
@@ -53,7 +52,7 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
 def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     """Returns the recipients that the server refused while it took others, each with its answer."""
     message = EmailMessage()
-    first = sentences_of(re.sub(r"\s+", " ", story["text"]).strip())[0]
+    first = re.sub(r"\s+", " ", story["sentences"][0]).strip()
     message["Subject"] = f"[{farm}] {first}"[:200]
     message["From"] = notify.sender or f"farmd@{socket.getfqdn()}"
     message["To"] = ", ".join(notify.mail)

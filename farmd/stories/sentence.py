@@ -6,18 +6,21 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from farmd.base.phrases import listed, sentences_of, some_of, without_details
-from farmd.findings.legacy import cause_of_refusal, completed_story, former_owners, waits_for_module
-from farmd.model.storydata import StoryData, past_of
+from farmd.base.phrases import listed, some_of
+from farmd.findings.legacy import completed_story, former_owners, waits_for_module
+from farmd.model.storydata import StoryData, text_of, with_sentences
 from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
-from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over
+from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over, why_refused
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
+
+Sentences = tuple[str, ...]
+"""Each without its full stop."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlannedDeparture:
-    """A node gave its clients away as planned. Only when it is back can it tell that it was rebooted."""
+    """A node gave its clients away as planned. Only when it is back can it report that it was rebooted."""
 
     node: str
     was_rebooted: bool
@@ -33,27 +36,34 @@ class StoryText:
     """What a story says."""
 
     cause: str
-    text: str
+    lasting: Sentences
     waited_ms: int | None = None
     """How long clients were without an answer, as far as it is known."""
     budget: tuple[tuple[int, str], ...] = ()
     """Where that time went."""
     needs_help: bool = False
     """Whether a person has to do something."""
-    is_ordered: bool = False
-    """A person wanted it, on another node."""
-    present: str = ""
-    """See `StoryData.present`."""
+    is_commanded: bool = False
+    """A person's command on another node began it."""
+    present: Sentences = ()
+    """What follows `lasting`, and is true only now."""
     departure: PlannedDeparture | None = None
     """If that is the cause."""
 
+    @property
+    def text(self) -> str:
+        """All its sentences."""
+        return text_of((*self.lasting, *self.present))
 
-def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+
+def compose(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time."""
     if draft.module:
-        told = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
-        more = accepted_loss(draft, moments) + ("" if draft.ordered else again(draft, moments))
-        return replace(told, text=told.text + more, present=told.present and told.present + more)
+        story = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
+        more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
+        if story.present:
+            return replace(story, present=story.present + more)
+        return replace(story, lasting=story.lasting + more)
     # The events of a node that was removed since have no name any more.
     if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments)
@@ -61,27 +71,29 @@ def tell(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
-    """The codes of the findings that the story's events tell of, in order of time."""
+    """The codes of the findings that the story's events report, in order of time."""
     own = (one for one in moments if one.at_ms >= draft.began_ms and (one.module or one.mirror) in ("", draft.module))
     return list(dict.fromkeys(str(one.data["code"]) for one in own if "code" in one.data))
 
 
-def news(draft: Draft, text: str) -> str:
-    """What `text` says that people have not read yet; "" if they know it all."""
-    first, *more = sentences_of(text)
-    if first not in draft.known:
-        return text
-    new = ". ".join(one for one in more if one not in draft.known)
+def news(draft: Draft, story: StoryData) -> StoryData | None:
+    """The story with only the sentences that people have not read yet; None if they know it all."""
+    if story["sentences"][0] not in draft.known:
+        return story
+    if not (new := [one for one in story["sentences"] if one not in draft.known]):
+        return None
     about = f"{draft.module} on {draft.nodes[0]}" if draft.module else listed(draft.nodes)
-    return f"{about}: {new}." if new else ""
+    lasting = sum(one not in draft.known for one in story["sentences"][: story["lasting"]])
+    new[0] = f"{about}: {new[0]}"
+    return with_sentences(story, new[:lasting], new[lasting:])
 
 
-def after_start(story: StoryData, teller: str) -> str:
-    """The text of a story that is older than the last start of the server `teller`: without what it says of "now"."""
+def after_start(story: StoryData, author: str) -> StoryData:
+    """A story that is older than the last start of the server `author`: over, and without what it says of "now"."""
     story = completed_story(story)
-    text = past_of(story)
-    is_said = story["was_rebooted"] and story["departed"] == teller
-    return text if is_said else f"{text} That was before {teller} last started."
+    is_said = story["was_rebooted"] and story["departed"] == author
+    end = [] if is_said else [f"That was before {author} last started"]
+    return with_sentences({**story, "is_over": True}, story["sentences"][: story["lasting"]] + end)
 
 
 # -- a module ---------------------------------------------------------------------------------------------------------
@@ -98,7 +110,7 @@ _OUTCOMES = {
     "module.share": "gave its clients away",
 }
 """What happened to a module, the gravest first."""
-_ORDERED = {
+_COMMANDED = {
     "module.start_requested": "started",
     "module.stop_requested": "stopped",
     "module.restart_requested": "restarted",
@@ -127,49 +139,55 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     kinds = {one.kind for one in own}
     subject = f"{draft.module} on {node}"
     if draft.ordered:
-        done = next((words for kind, words in _ORDERED.items() if kind in kinds), "changed")
+        done = next((words for kind, words in _COMMANDED.items() if kind in kinds), "changed")
         by = next((str(one.data["by"]) for one in own if "by" in one.data), "somebody")
         waited_ms = _handed_over(draft, moments) if SWAP in kinds else None
-        waited = f" Clients waited {span(waited_ms)}." if waited_ms else ""
-        return StoryText(f"{by} ordered it", f"{subject} was {done}, because {by} ordered it.{waited}", waited_ms)
+        waited = (f"Clients waited {span(waited_ms)}",) if waited_ms else ()
+        return StoryText(f"{by} ordered it", (f"{subject} was {done}, because {by} ordered it", *waited), waited_ms)
     if draft.kind == SWAP and own and own[0].cause:
         return _asked_for(draft, own[0], moments)
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
-    departure, present = None, ""
+    departure = None
     if "module.hands_over" in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _elsewhere(draft, moments, [draft.module])
     share = next((one for one in reversed(own) if one.kind == "module.share"), None)
-    is_back = share is not None and bool(share.data.get("serves"))
-    if is_back and share is not None:
-        end = f" It was healthy again after {outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))}."
-    elif kinds & set(_FOR_GOOD):
-        end = f" Fix that, then run `farmctl module start {draft.module}`."
-    elif "module.hands_over" in kinds:
-        end = ""
-    elif "module.wait" in kinds:
-        end = " It starts by itself when that is fixed."
-    elif has_caught_up(draft, moments):
-        return StoryText(cause, f"{subject} {verb}, because {cause}.{moved} Its copy is up to date again.", waited_ms)
-    else:
-        end = present = f" It is not healthy yet: see `farmctl module show {draft.module}`."
-    text, needs_help = f"{subject} {verb}, because {cause}.{moved}{end}", bool(end) and not is_back
-    return StoryText(cause, text, waited_ms, needs_help=needs_help, present=present, departure=departure)
+    story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
+    if share is not None and share.data.get("serves"):
+        lasted = outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))
+        return _ending(story, f"It was healthy again after {lasted}")
+    if kinds & set(_FOR_GOOD):
+        return _ending(story, f"Fix that, then run `farmctl module start {draft.module}`", needs_help=True)
+    if "module.hands_over" in kinds:
+        return story
+    if "module.wait" in kinds:
+        return _ending(story, "It starts by itself when that is fixed", needs_help=True)
+    if has_caught_up(draft, moments):
+        return _ending(story, "Its copy is up to date again")
+    return _unfinished(story, f"It is not healthy yet: see `farmctl module show {draft.module}`")
+
+
+def _ending(story: StoryText, sentence: str, *, needs_help: bool = False) -> StoryText:
+    return replace(story, lasting=(*story.lasting, sentence), needs_help=needs_help)
+
+
+def _unfinished(story: StoryText, present: str) -> StoryText:
+    return replace(story, present=(present,), needs_help=True)
 
 
 def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
     """This node was primary outside of the farm, so the other node asked for the module. Clients waited before that."""
     since_ms = silent_since(draft, moments)
     cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
-    text = f"{draft.module} on {request.node} was {_ORDERED[SWAP]}, because {cause}."
+    text = f"{draft.module} on {request.node} was {_COMMANDED[SWAP]}, because {cause}"
     shares = _shares(draft, moments)
     served = next((one for one in shares if one.at_ms > request.at_ms and one.data.get("serves")), None)
     if served is None:
-        return StoryText(cause, text)
+        return StoryText(cause, (text,))
     waited_ms = served.at_ms - (request.at_ms if since_ms is None else since_ms)
-    return StoryText(cause, f"{text} Clients waited {outage(waited_ms, is_longer=since_ms is None)}.", waited_ms)
+    return StoryText(cause, (text, f"Clients waited {outage(waited_ms, is_longer=since_ms is None)}"), waited_ms)
 
 
 def _shares(draft: Draft, moments: Sequence[Moment]) -> list[Moment]:
@@ -187,7 +205,7 @@ def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
 
 
 def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
-    """Why the module was stopped for good, or else why the trouble began. Adds the cause in another module, if any."""
+    """Why the module was stopped for good, or else why it first failed. Adds the cause in another module, if any."""
     first = _gravest([one for one in own if one.cause and not one.data.get("serves")])
     if first is None:
         return own[0].text if own else "something changed"
@@ -208,7 +226,7 @@ def _gravest(causes: Sequence[Moment]) -> Moment | None:
     return next(iter([*ends[-1:], *acts, *causes]), None)
 
 
-def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[str, int | None]:
+def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[Sentences, int | None]:
     """Whether other nodes took the clients of `groups` over, and how soon."""
     node, left_ms = draft.nodes[0], draft.began_ms
     about = [one for one in moments if (one.member or one.node) == node and one.data.get("group", one.module) in groups]
@@ -221,8 +239,8 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
             ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
             is_served = ends is None or ends.kind != "share.taken"
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
-                return f" {listed(one.data['to'])} served its clients after {span(waited_ms)}.", max(waited_ms, 0)
-    return "", None
+                return (f"{listed(one.data['to'])} served its clients after {span(waited_ms)}",), max(waited_ms, 0)
+    return (), None
 
 
 def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
@@ -231,17 +249,14 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
     served = next((one for one in own if one.kind == "module.share" and one.data.get("serves")), None)
     refusal = next((one for one in own if one.kind == "module.refused"), None)
-    refused = "" if refusal is None else without_details(refusal.cause or cause_of_refusal(refusal.text))
-    if served is None and refused:
-        refused = refused.replace("this copy", "its copy")
-        is_back = has_caught_up(draft, moments)
-        text = f"{node} could not take {draft.module} over, because {refused}."
-        return StoryText(refused, text + " It is up to date again." * is_back, needs_help=not is_back)
+    if served is None and refusal is not None and (refused := why_refused(refusal)):
+        story = StoryText(refused, (f"{node} could not take {draft.module} over, because {refused}",), needs_help=True)
+        return _ending(story, "It is up to date again") if has_caught_up(draft, moments) else story
     since_ms = _unserved_since(draft, moments)
     before = [one for one in moments if since_ms - 10_000 <= one.at_ms <= draft.began_ms]
     lost = tuple({one.member: None for one in moments if one.kind == "member.failed" and one.at_ms >= draft.began_ms})
     there = [one for one in before if draft.module in (one.module, one.mirror) and one.node != node]
-    orders = [one for one in there if one.kind in _GIVEN_UP and not lost]
+    commands = [one for one in there if one.kind in _GIVEN_UP and not lost]
     broken = next((one for one in reversed(there) if one.kind in (*_FOR_GOOD, *MIRROR_ENDS) and one.cause), None)
     if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
         broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
@@ -251,8 +266,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         cause = _why_lost(replace(draft, nodes=lost), moments)
     elif node in starts and led_ms is None:  # Whatever ended the last primary, this node was down or new meanwhile.
         return _cold_start(draft, starts, served)
-    elif orders:
-        cause = f"{orders[-1].data.get('by', 'somebody')} ordered it"
+    elif commands:
+        cause = f"{commands[-1].data.get('by', 'somebody')} ordered it"
     elif broken is not None:
         cause = f"{broken.node} gave it up: {broken.cause}"
     else:
@@ -260,19 +275,21 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         owners = next((one.data[FORMER_OWNERS] for one in own if FORMER_OWNERS in one.data), former_owners(said))
         departure = _departure(draft, moments, {*owners, *(one.node for one in there)})
         cause = said if departure is None else departure.cause
-        if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has told when the last primary ended.
+        if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has reported when the last primary ended.
             since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, owners)), True
-    text = f"{draft.module} moved to {node}, because {cause}."
+    text = f"{draft.module} moved to {node}, because {cause}"
     if served is None:
         return replace(_not_served_yet(draft, cause, text), departure=departure)
     waited_ms = served.at_ms - since_ms
-    text += f" Clients waited {outage(waited_ms, is_longer=is_longer)}."
-    return StoryText(cause, text, waited_ms, _phases(since_ms, own), is_ordered=bool(orders), departure=departure)
+    lasting = (text, f"Clients waited {outage(waited_ms, is_longer=is_longer)}")
+    return StoryText(
+        cause, lasting, waited_ms, _phases(since_ms, own), is_commanded=bool(commands), departure=departure
+    )
 
 
 def _not_served_yet(draft: Draft, cause: str, text: str) -> StoryText:
-    present = f" It does not serve there yet: see `farmctl module show {draft.module}`."
-    return StoryText(cause, text + present, needs_help=True, present=present)
+    present = f"It does not serve there yet: see `farmctl module show {draft.module}`"
+    return _unfinished(StoryText(cause, (text,)), present)
 
 
 def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
@@ -302,11 +319,11 @@ def _last_led(own: Sequence[Moment]) -> int | None:
 def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) -> StoryText:
     """The module's node had been down itself, for an unknown time. `starts`: when each server was switched on again."""
     cause = f"{listed(sorted(starts))} had lost power or {'were' if len(starts) > 1 else 'was'} rebooted"
-    text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}."
+    text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}"
     if served is None:
         return _not_served_yet(draft, cause, text)
     waited_ms = served.at_ms - min(starts.values())
-    return StoryText(cause, f"{text} Clients waited at least {span(waited_ms)}.", waited_ms)
+    return StoryText(cause, (text, f"Clients waited at least {span(waited_ms)}"), waited_ms)
 
 
 def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> PlannedDeparture | None:
@@ -347,25 +364,25 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
     cause = _why_lost(draft, moments)
-    stranded = f" No other server took {listed(left)} over by itself." if (left := not_taken_over(others)) else ""
+    stranded = (f"No other server took {listed(left)} over by itself",) if (left := not_taken_over(others)) else ()
     if not done:  # The node that took the clients over may not have reported yet.
-        return StoryText(cause, f"{cause}.{stranded}")
+        return StoryText(cause, (cause, *stranded))
     slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
     takers = listed(sorted({one.node for one in done}))
     if stranded:
-        return StoryText(cause, f"{cause}.{stranded} Any other service went to {takers} after {span(waited_ms)}.")
+        return StoryText(cause, (cause, *stranded, f"Any other service went to {takers} after {span(waited_ms)}"))
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
-    text = f"{cause}, so {takers} took {clients} over after {span(waited_ms)}."
+    said = [f"{cause}, so {takers} took {clients} over after {span(waited_ms)}"]
     if cut:
         # The lost nodes counted their connections up to 5 s before their end, so the number is not exact.
-        text += f" About {cut} connections had to be reopened." if cut > 1 else " 1 connection had to be reopened."
+        said.append(f"About {cut} connections had to be reopened" if cut > 1 else "1 connection had to be reopened")
     if _were_unfit(draft, moments):  # The time counts from the node's report, not from the fault.
-        text += " Clients may have waited for some seconds before, until the fault was noticed."
+        said.append("Clients may have waited for some seconds before, until the fault was noticed")
     elif knocked:
-        text += f" {knocked} new client{'s' * (knocked > 1)} waited up to {span(waited_ms)}."
-    return StoryText(cause, text, waited_ms, budget)
+        said.append(f"{knocked} new client{'s' * (knocked > 1)} waited up to {span(waited_ms)}")
+    return StoryText(cause, tuple(said), waited_ms, budget)
 
 
 def _were_unfit(draft: Draft, moments: Sequence[Moment]) -> bool:
@@ -416,18 +433,18 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     own = [one for one in moments if one.node == node and not one.module and one.at_ms >= draft.began_ms]
     kinds = [one.kind for one in own]
     if "lease.lost" in kinds:
-        order = next((one for one in own if one.kind == "engine.ordered"), None)
-        earlier = own if order is None else own[: own.index(order)]  # What follows the order is not a cause.
+        command = next((one for one in own if one.kind == "engine.ordered"), None)
+        earlier = own if command is None else own[: own.index(command)]  # What follows the command is not a cause.
         cause = _confession(draft, [one for one in earlier if one.kind != "lease.lost"])
         cause = cause or f"{node} heard no majority of the voters"
         back = next((one for one in own if one.kind == "lease.regained"), None)
-        end = "." if back is None else f" for {span(back.at_ms - draft.began_ms)}."
-        end += "" if order is None else f" Then {order.text}."
-        return StoryText(cause, f"{cause}, so it served nobody{end}", needs_help=back is None and order is None)
+        lasted = "" if back is None else f" for {span(back.at_ms - draft.began_ms)}"
+        story = StoryText(cause, (f"{cause}, so it served nobody{lasted}",), needs_help=back is None)
+        return story if command is None else _ending(story, f"Then {command.text}")
     if draft.kind in _MISSED:
         return _service(draft, own, moments)
     cause = next((one.text for one in own if one.kind == draft.kind), "something changed")
-    return StoryText(cause, f"{node}: {cause}.", needs_help="host.trouble" in kinds and "host.mended" not in kinds)
+    return StoryText(cause, (f"{node}: {cause}",), needs_help="host.trouble" in kinds and "host.mended" not in kinds)
 
 
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> StoryText:
@@ -438,13 +455,10 @@ def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> 
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
     moved, waited_ms = _elsewhere(draft, moments, missed.values())
     lacking = missed.keys() - found.keys()
+    story = StoryText(cause, (cause, *moved), waited_ms)
     # `moments_of` gives a group only to rules that the configuration still has.
-    needs_help = any(one.kind in _MISSED and one.data["rule"] in lacking and "group" in one.data for one in own)
-    if needs_help:
-        end = "It is not healthy yet: see `farmctl status`."
-    elif lacking:
-        end = f"The configuration no longer has {some_of(sorted(lacking))}."
-    else:
-        end = f"It was healthy again after {span(max(found.values(), default=0))}."
-    present = f" {end}" if needs_help else ""
-    return StoryText(cause, f"{cause}.{moved} {end}", waited_ms, needs_help=needs_help, present=present)
+    if any(one.kind in _MISSED and one.data["rule"] in lacking and "group" in one.data for one in own):
+        return _unfinished(story, "It is not healthy yet: see `farmctl status`")
+    if lacking:
+        return _ending(story, f"The configuration no longer has {some_of(sorted(lacking))}")
+    return _ending(story, f"It was healthy again after {span(max(found.values(), default=0))}")

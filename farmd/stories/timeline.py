@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 
 from farmd.base.phrases import listed
 from farmd.model.storydata import StoryCell, StoryRow
-from farmd.stories.book import TAKEOVER, Draft
+from farmd.stories.book import TAKEOVER, Draft, former_owners_of
 from farmd.stories.moments import Moment
 
 _SAME_MS = 1_500
-"""If several nodes tell the same within this time, it is one row."""
+"""If several nodes report the same within this time, it is one row."""
 _MOST_ROWS = 200
 _LEAD_MS = 5_000
 """How long before the story the rows begin: earlier drains and failures would hide it."""
@@ -19,7 +19,7 @@ _SILENT = ("config.", "cluster.", "filter.", "metrics.", "request.", "story.", "
 """Kinds of events that explain no failover."""
 _NOT_YET = ("module.failed", "module.start_requested", "module.prim_requested")
 """If a module's story begins with one of these events, the module was not running yet."""
-_SERVES, _SILENCE, _DARK = ("serves", "serves"), ("gone", "silent"), ("none", "serves nobody")
+_SERVES, _SILENCE, _UNSERVED = ("serves", "serves"), ("gone", "silent"), ("none", "serves nobody")
 
 
 def timeline(
@@ -63,11 +63,12 @@ def timeline(
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
     """The moment when the lost nodes were last heard, which the takeover measured. The draft begins no later."""
     since_ms = draft.began_ms - 1000
-    if draft.kind == TAKEOVER:  # The takeover may have come late: its cause names the node that was lost.
+    if draft.kind == TAKEOVER:  # The takeover may have come long after its former owner was lost.
         taken = (one for one in moments if (one.kind, one.module) == (TAKEOVER, draft.module))
-        said = " ".join(one.cause for one in taken).split()
-        failed = [one.at_ms for one in moments if one.kind == "member.failed" and one.member in said]
-        since_ms = min([since_ms, *(at_ms - 1000 for at_ms in failed[-1:])])
+        owners = {owner for one in taken for owner in former_owners_of(one)}
+        failed = [one for one in moments if one.kind == "member.failed" and one.member in owners]
+        if failed and not _has_recovered(draft, failed[-1], moments):
+            since_ms = min(since_ms, failed[-1].at_ms - 1000)
     lost = sorted({one.member for one in moments if one.kind == "member.failed" and one.at_ms >= since_ms})
     for one in moments if lost and draft.may_begin_earlier else ():
         if one.kind == "failover.done" and one.node not in lost and one.at_ms >= since_ms:
@@ -76,6 +77,14 @@ def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
             text = "is heard for the last time"
             return Moment(listed(lost), one.at_ms - took_ms, "node.silent", text, {"members": lost})
     return None
+
+
+def _has_recovered(draft: Draft, failure: Moment, moments: Sequence[Moment]) -> bool:
+    """Whether the lost node was back, and the module served after that: then the takeover has another cause."""
+    between = [one for one in moments if failure.at_ms < one.at_ms < draft.began_ms]
+    joined = [one.at_ms for one in between if (one.kind, one.member) == ("member.joined", failure.member)]
+    shares = [one.at_ms for one in between if (one.kind, one.module) == ("module.share", draft.module)]
+    return bool(joined and shares) and joined[0] < shares[-1]
 
 
 def _is_same(one: Moment, other: Moment) -> bool:
@@ -93,7 +102,7 @@ def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
     if moment.kind == "share.given":
         return {moment.member: ("none", "no clients")}
     if moment.kind == "lease.lost":
-        return {moment.node: _DARK}
+        return {moment.node: _UNSERVED}
     return {}
 
 
@@ -114,8 +123,8 @@ def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -
     if moment.kind == "member.joined":
         return {moment.member: ("none", "")}
     if moment.kind == "lease.lost" and states.get(moment.node) == _SERVES:
-        return {moment.node: _DARK}
-    if moment.kind == "lease.regained" and states.get(moment.node) == _DARK:
+        return {moment.node: _UNSERVED}
+    if moment.kind == "lease.regained" and states.get(moment.node) == _UNSERVED:
         return {moment.node: _SERVES}
     if moment.kind == "mirror.secondary" and moment.mirror == module:
         return {moment.node: ("ready", "ready")}

@@ -39,6 +39,10 @@ class Slab:
     state: str
     word: str = ""
     note: str = ""
+    is_draining: bool = False
+    """It gets no new clients, but still serves those that it has."""
+    is_stopped: bool = False
+    """People have stopped it: nothing is wrong."""
 
 
 class ServiceKind(StrEnum):
@@ -72,7 +76,7 @@ def services(seen: Seen) -> list[Service]:
     for group in seen.status["groups"]:
         if group not in modules and (rules := seen.rules(group)):
             title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]
-            what = reach(rules) if "\n" in reach(rules) else reach(rules).removeprefix(f"{title}, ")
+            what = _ports(rules) if {rule["vip"] for rule in rules} == {title} else reach(rules)
             found.append(Service(ServiceKind.RULES, group, title, what))
     for name in sorted({one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}):
         if name not in modules:
@@ -83,15 +87,17 @@ def services(seen: Seen) -> list[Service]:
 
 def reach(rules: Sequence[RuleData]) -> str:
     """The VIPs and the ports of these rules, as a page shows them: a line for each VIP."""
-    by_vip: dict[str, list[str]] = {}
+    by_vip: dict[str, list[RuleData]] = {}
     for rule in rules:
-        suffix = "" if rule["protocol"] == "tcp" or rule["ports"] == "any" else f"/{rule['protocol']}"
-        by_vip.setdefault(rule["vip"], []).append(rule["ports"] + suffix)
-    return "\n".join(say("overview.rule_what", vip=vip, ports=_ports(ports)) for vip, ports in by_vip.items())
+        by_vip.setdefault(rule["vip"], []).append(rule)
+    return "\n".join(say("overview.rule_what", vip=vip, ports=_ports(its)) for vip, its in by_vip.items())
 
 
-def _ports(ports: Sequence[str]) -> str:
-    return say("overview.any_port") if "any" in ports else say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
+def _ports(rules: Sequence[RuleData]) -> str:
+    if any(rule["ports"] == "any" for rule in rules):
+        return say("overview.any_port")
+    ports = (rule["ports"] + ("" if rule["protocol"] == "tcp" else f"/{rule['protocol']}") for rule in rules)
+    return say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
 
 
 def slabs(seen: Seen, service: Service) -> list[Slab]:
@@ -138,7 +144,7 @@ def _is_light(seen: Seen, module: str) -> bool:
 def _of_share(member: MemberData, group: str) -> Slab:
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
-        return Slab("busy", say("state.drains"), left)
+        return Slab("busy", say("state.drains"), left, is_draining=True)
     if member["state"] == MemberState.DRAINED:
         return Slab("waits", say("state.drained"))
     part = share(member, group)
@@ -153,7 +159,7 @@ def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
     """What its own state says; None if it is healthy and shares clients with others."""
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
-        return Slab("", say("state.stopped"), module["trouble"])
+        return Slab("", say("state.stopped"), module["trouble"], is_stopped=not module["trouble"])
     if state == "WAIT" and readiness == "NotReady":
         return Slab("waits", say("state.waits"), module["waits_for"])
     if readiness == "Transient":
@@ -184,7 +190,8 @@ def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:
             return Slab("serves", say("state.serves"), say("state.primary"))
         return Slab("serves", say("state.alone"), say("state.only_copy"))
     if role == "stopped":
-        return Slab("", say("state.stopped"), mirror["why"] if mirror["wanted"] else "")
+        why = mirror["why"] if mirror["wanted"] else ""
+        return Slab("", say("state.stopped"), why, is_stopped=not why)
     if in_sync:
         return Slab("ready", say("state.ready"), copies.second_has)
     return Slab("waits", say("state.waits"), mirror["why"])

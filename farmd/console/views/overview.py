@@ -11,7 +11,7 @@ from farmd.base.phrases import with_node_name
 from farmd.console.fates import at_risk
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
-from farmd.console.views.board import Service, ServiceKind, Slab, Statement, services, slabs, state_of
+from farmd.console.views.board import Service, ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.copies import CopyPair, pair, pairs
 from farmd.findings.verdict import verdict
 from farmd.model.answers import MemberData, ProblemData
@@ -90,12 +90,12 @@ def _is_served(seen: Seen, service: Service) -> bool:
     """Whether a server has clients of it. One that starts has none yet, and may start for minutes."""
     if service.kind is ServiceKind.MIRROR and (copies := pair(seen, service.name)) is not None:
         return any(copy["serving"] for node, copy in copies.told.items() if node == copies.primary or not copies.away)
-    return any(cell.state == "serves" or cell.word == say("state.drains") for cell in slabs(seen, service))
+    return any(cell.state == "serves" or cell.is_draining for cell in slabs(seen, service))
 
 
 def _is_stopped(seen: Seen, service: Service) -> bool:
     """Whether people have stopped it on each server that has it: that is not a failure."""
-    return {cell for cell in slabs(seen, service) if cell.word} == {Slab("", say("state.stopped"))}
+    return {cell.is_stopped for cell in slabs(seen, service) if cell.word} == {True}
 
 
 def _is_data_safe(seen: Seen) -> Statement:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells why something failed over: follows the events, asks all nodes what they did, keeps and sends the story."""
+"""Reports why something failed over: follows the events, asks all nodes what they did, keeps and sends the story."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from farmd.base.files.durable import replace_file
 from farmd.client import Answer
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.findings.catalogue.admin import (
@@ -34,16 +34,15 @@ from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.findings.legacy import completed_story
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
-from farmd.model.storydata import BudgetPart, StoryData, StoryList
+from farmd.model.storydata import BudgetPart, StoryData, StoryList, with_sentences
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
-from farmd.stories.sentence import after_start, codes_of, news, tell
+from farmd.stories.sentence import after_start, codes_of, compose, news
 from farmd.stories.timeline import silence, timeline
 
 _POLL_S = 0.5
 """Seconds between checks while a story is open."""
-_IDLE_S = 60.0
 _ANSWER_S = 2.0
 """Seconds to wait for another node's answer: a story must not wait for a dead node."""
 _BOOT_MS = 120_000
@@ -60,9 +59,11 @@ _CAUGHT_UP = "mirror.secondary"
 class Stories(Controller):
     """Follows this node's events, makes stories of them, and answers the API's questions about stories."""
 
+    name = "stories"
+    tolerates = ()
+
     def __init__(self, config: FarmConfig, daemon: DaemonContext, nodes: ClusterNodes) -> None:
         super().__init__()
-        self.name = "stories"
         self.routes = (
             ApiRoute("/v1/stories", "StoryList", self._list),
             ApiRoute("/v1/stories/test", "Operation", self._test, "POST"),
@@ -93,7 +94,7 @@ class Stories(Controller):
             for draft in self._book.drafts:  # A rule that was deleted meanwhile has no service that could come back.
                 if draft.awaits.startswith("service.") and not (await self._compose(draft, ask=False))["needs_help"]:
                     draft.awaits = ""
-            await self._follow()
+            await super().run()
         finally:
             self._put_down()
 
@@ -102,7 +103,7 @@ class Stories(Controller):
         with suppress(OSError, LookupError, TypeError, ValueError):
             kept = json.loads(self._unfinished.read_text())
             self._unfinished.unlink()
-            self._book.take_up(Draft(**{**one, "nodes": tuple(one["nodes"])}) for one in kept["drafts"])
+            self._book.take_up(map(Draft.restored, kept["drafts"]))
             self._after = int(kept["after"])
 
     def _put_down(self) -> None:
@@ -111,38 +112,44 @@ class Stories(Controller):
                 self._folder.mkdir(parents=True, exist_ok=True)
                 replace_file(self._unfinished, json.dumps({"after": self._after, "drafts": drafts}).encode())
 
-    async def _follow(self) -> None:
-        events = self._daemon.events
-        while True:
-            found = await events.wait(self._after, _MOST_EVENTS, _POLL_S if self._book.drafts else _IDLE_S)
-            for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
-                self._after = event["id"]
-                self._book.hear(event["id"], moment)
-                if moment.kind == "member.joined":
-                    await self._hear_late(moment.member)
-                elif moment.kind == _CAUGHT_UP:
-                    await self._hear_late(mirror=moment.mirror)
-            for draft in self._book.due(_now_ms()):
-                await self._write(draft)
+    def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Any event may belong to a story."""
+        self.wake()
+
+    async def step(self) -> StepResult:
+        """Read the new events, and write the stories that are due."""
+        found = self._daemon.events.since(self._after, _MOST_EVENTS)
+        if len(found) == _MOST_EVENTS:  # There may be more.
+            self.wake()
+        for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
+            self._after = event["id"]
+            self._book.hear(event["id"], moment)
+            if moment.kind == "member.joined":
+                await self._hear_late(moment.member)
+            elif moment.kind == _CAUGHT_UP:
+                await self._hear_late(mirror=moment.mirror)
+        for draft in self._book.due(_now_ms()):
+            await self._write(draft)
+        return StepResult(again_s=_POLL_S if self._book.drafts else UNTIL_WOKEN)
 
     async def show(self) -> ControllerStatus:
-        """This node's newest stories, without the ordered ones: many planned moves must not hide a failure."""
+        """This node's newest stories, without those of commands: many planned moves must not hide a failure."""
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
         unwanted = [story for story in self._kept() if not story["ordered"]]
         return ControllerStatus([_brief(story) for story in unwanted[-_SHOWN:]], findings=findings)
 
-    # -- telling ----------------------------------------------------------------------------------------------------
+    # -- writing ----------------------------------------------------------------------------------------------------
 
     async def _write(self, draft: Draft) -> None:
-        """Compose the story from all nodes and save it. Unless a person ordered the move, tell people what is new."""
+        """Compose the story from all nodes and save it. Unless a command began it, send people what is new."""
         story = await self._compose(draft)
         await asyncio.to_thread(self._keep, story)
-        new = "" if story["ordered"] else news(draft, story["text"])
-        if not new or (story["about"] == self._config.me.name and story not in await self._all([story])):
+        new = None if story["ordered"] else news(draft, story)
+        if new is None or (story["about"] == self._config.me.name and story not in await self._all([story])):
             return
-        self._daemon.emit("story.told", new, {"story": story["id"]})
-        if await self._send({**story, "text": new}):
-            draft.known = story["text"]
+        self._daemon.emit("story.told", new["text"], {"story": story["id"]})
+        if await self._send(new):
+            draft.known = tuple(story["sentences"])
 
     async def _all(self, own: list[StoryData]) -> list[StoryData]:
         """This node's stories and those of the others."""
@@ -181,32 +188,32 @@ class Stories(Controller):
         moments, heard = await self._gather(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
-        told = tell(draft, moments)
+        said = compose(draft, moments)
         module = next((one for one in self._config.modules if one.name == draft.module), None)
         has_one_owner = module is not None and module.has_one_owner
         columns = [member.name for member in self._config.nodes]
         if module is not None and module.pair is not None:
             columns = list(module.pair.nodes)
-        return StoryData(
+        story = StoryData(
             id=draft.ident,
             at=utc_text(utc_of_ms(draft.began_ms)),
             about=draft.module or ", ".join(draft.nodes),
             nodes=list(draft.nodes),
-            text=told.text,
-            cause=told.cause,
+            text=said.text,
+            cause=said.cause,
             is_over=draft.is_over,
-            ordered=draft.ordered or told.is_ordered,
-            needs_help=told.needs_help,
-            waited_ms=told.waited_ms,
-            budget=[BudgetPart(ms=ms, what=what) for ms, what in told.budget],
+            ordered=draft.ordered or said.is_commanded,
+            needs_help=said.needs_help,
+            waited_ms=said.waited_ms,
+            budget=[BudgetPart(ms=ms, what=what) for ms, what in said.budget],
             columns=columns,
             rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
             silent=[name for name in columns if name not in heard],
             codes=codes_of(draft, moments),
-            present=told.present,
-            departed="" if told.departure is None else told.departure.node,
-            was_rebooted=told.departure is not None and told.departure.was_rebooted,
+            departed="" if said.departure is None else said.departure.node,
+            was_rebooted=said.departure is not None and said.departure.was_rebooted,
         )
+        return with_sentences(story, said.lasting, said.present)
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
         """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
@@ -215,7 +222,7 @@ class Stories(Controller):
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
             if node in story["silent"] or (is_new and (is_repaired or _awaits_return(story, node))):
-                module = "" if story["about"] == ", ".join(story["nodes"]) else story["about"]
+                module = "" if _is_about_nodes(story) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
                 number = int(story["id"].rpartition("-")[2])
                 first = (one for one in self._daemon.events.since(number - 1, 1) if one["id"] == number)
@@ -268,7 +275,7 @@ class Stories(Controller):
             with suppress(OSError, ValueError):
                 story: StoryData = json.loads(path.read_text())
                 if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
-                    story = {**story, "text": after_start(story, self._config.me.name), "is_over": True}
+                    story = after_start(story, self._config.me.name)
                 found.append(story)
         return list(({one["id"]: one for one in found} | self._unwritten).values())
 
@@ -291,9 +298,9 @@ class Stories(Controller):
         for story in self._kept():
             if story["id"] == wanted:
                 return story
-        teller = wanted.rpartition("-")[0]
-        if teller in self._nodes.others:
-            return cast(StoryData, (await self._nodes.call(teller, "GET", f"/v1/stories/{quote(wanted)}")).data)
+        author = wanted.rpartition("-")[0]
+        if author in self._nodes.others:
+            return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(wanted)}")).data)
         raise NO_SUCH_STORY.error(story=wanted)
 
     async def _testify(self, request: Request) -> TestimonyData:
@@ -308,8 +315,8 @@ class Stories(Controller):
         me = self._config.me.name
         now_ms = _now_ms()
         draft = Draft("", "", (me,), now_ms, now_ms, ordered=True, is_over=True)
-        text = f"This is a test: {me} can tell you when something fails over."
-        await self._send({**await self._compose(draft, ask=False), "text": text})
+        text = f"This is a test: {me} can tell you when something fails over"
+        await self._send(with_sentences(await self._compose(draft, ask=False), [text]))
         if self._unsent:
             raise NOTIFICATION_TEST_FAILED.error(cause=self._unsent)
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
@@ -329,20 +336,26 @@ def _awaits_return(story: StoryData, node: str) -> bool:
     return bool(node) and story["departed"] == node and not story["was_rebooted"]
 
 
+def _is_about_nodes(story: StoryData) -> bool:
+    """False for a story about a module."""
+    return story["about"] == ", ".join(story["nodes"])
+
+
 def _brief(story: StoryData) -> StoryData:
     return {**story, "rows": []}
 
 
 def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
-    """Drop a lost node's story of its own end if another node tells of that end, too: the other node saw more."""
+    """Drop a lost node's story of its own end if another node reports that end, too: the other node saw more."""
 
-    def is_told_better(one: StoryData) -> bool:
-        teller = one["id"].rpartition("-")[0]
-        return one["about"] == teller and any(
-            teller in other["about"].split(", ")
-            and teller != other["id"].rpartition("-")[0]
+    def is_known_better(one: StoryData) -> bool:
+        author = one["id"].rpartition("-")[0]
+        return one["about"] == author and any(
+            _is_about_nodes(other)
+            and author in other["nodes"]
+            and author != other["id"].rpartition("-")[0]
             and abs(utc_ms(one["at"]) - utc_ms(other["at"])) < BEFORE_MS
             for other in stories
         )
 
-    return [one for one in stories if not is_told_better(one)]
+    return [one for one in stories if not is_known_better(one)]

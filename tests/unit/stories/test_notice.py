@@ -1,18 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
 """Messages that a mail server or a webhook would lose without a word."""
 
+import asyncio
 import base64
 import socketserver
 import threading
+from collections.abc import Mapping
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
 import pytest
 
 from farmd.config.farm.values import Notify
+from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
+from farmd.model.storydata import with_sentences
 from farmd.stories.notice import send, webhook_body
+from tests.raising import assert_kind
 
-STORY = {"id": "node1-7", "at": "2026-12-17T03:12:07.000Z", "text": "web moved.", "rows": []}
+STORY = with_sentences({"id": "node1-7", "at": "2026-12-17T03:12:07.000Z", "rows": []}, ["web moved", "Well again"])
 
 
 @contextmanager
@@ -48,8 +53,14 @@ def test_a_recipient_that_is_refused_among_others_is_named() -> None:
         notify = Notify(("ops@example.com", "pager@example.com"), server, "farmd@example.com")
         (failure,) = send(notify, "shop", STORY)
 
-    assert failure.finding == "mail-recipients-refused"
-    assert failure.values["recipients"] == ["pager@example.com (550 so be it)"]
+    assert_kind(failure, RECIPIENTS_REFUSED, recipients=["pager@example.com (550 so be it)"])
+
+
+def test_a_webhook_that_answers_with_an_error_is_reported() -> None:
+    with serving(Hook) as (host, port):
+        (failure,) = send(Notify(webhooks=(f"http://{host}:{port}/hook",)), "shop", STORY)
+
+    assert_kind(failure, WEBHOOK_FAILED, cause="status 401")
 
 
 def test_the_login_in_a_webhooks_url_is_sent() -> None:
@@ -61,7 +72,7 @@ def test_the_login_in_a_webhooks_url_is_sent() -> None:
 def test_a_malformed_url_is_reported_without_its_secret(url) -> None:
     (failure,) = send(Notify(webhooks=(url,)), "shop", STORY)
 
-    assert failure.finding == "webhook-failed"
+    assert_kind(failure, WEBHOOK_FAILED)
     assert "secret" not in str(failure)
 
 
@@ -73,3 +84,68 @@ def test_only_a_workflow_of_teams_gets_a_card() -> None:
     assert teams.items() >= plain.items()
     assert (teams["type"], teams["attachments"][0]["content"]["type"]) == ("message", "AdaptiveCard")
     assert "shop: web moved." in str(teams["attachments"])
+
+
+async def _take(port_of: asyncio.Future[int], said: list[bytes], answers: Mapping[bytes, bytes]) -> None:
+    """A server that takes lines, and says of each what `answers` has for its first word."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(answers.get(b"", b""))
+        body = False
+        while line := await reader.readline():
+            said.append(line)
+            if body and line != b".\r\n":
+                continue
+            word = line.split()[0] if line.split() else line
+            body = word == b"DATA"
+            writer.write(answers.get(word, b""))
+        writer.close()
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    port_of.set_result(server.sockets[0].getsockname()[1])
+    async with server:
+        await server.serve_forever()
+
+
+def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
+    smtp = {b"": b"220 mail\r\n", b"ehlo": b"250 mail\r\n", b"mail": b"250 ok\r\n", b"rcpt": b"250 ok\r\n"}
+    smtp |= {b"data": b"354 go\r\n", b"DATA": b"354 go\r\n", b".": b"250 taken\r\n", b"QUIT": b"221 bye\r\n"}
+    smtp |= {word.upper(): answer for word, answer in smtp.items()}
+
+    async def run() -> tuple[list[bytes], list[bytes], list[str]]:
+        mails: list[bytes] = []
+        posts: list[bytes] = []
+        ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
+        tasks = [
+            asyncio.create_task(_take(ports[0], mails, smtp)),
+            asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
+        ]
+        mail, web = [await port for port in ports]
+        notify = Notify(
+            mail=("ops@example.com",),
+            smtp=("127.0.0.1", mail),
+            webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
+        )
+        failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
+        for task in tasks:
+            task.cancel()
+        return mails, posts, failed
+
+    mails, posts, failed = asyncio.run(run())
+
+    assert b"Subject: [shop] web moved\r\n" in mails
+    assert b"web moved. Well again.\r\n" in mails
+    assert posts[0] == b"POST /hook?key=1 HTTP/1.1\r\n"
+    assert b'"text": "shop: web moved. Well again."' in posts[-1] or len(posts) > 3
+    assert len(failed) == 1
+    assert "secret" not in failed[0]
+
+
+def test_a_cause_of_several_lines_is_no_header_of_the_mail() -> None:
+    """A script's last words stand in the story."""
+    notify = Notify(mail=("ops@example.com",), smtp=("127.0.0.1", 1), webhooks=())
+    story = with_sentences(STORY, ["web moved because: no\r\nBcc: evil@example.com"])
+
+    (failure,) = send(notify, "shop", story)
+
+    assert_kind(failure, MAIL_NOT_SENT, cause="Connection refused")

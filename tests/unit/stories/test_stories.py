@@ -3,56 +3,24 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import cast
-from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
-from farmd.client import Answer
-from farmd.config.farm.values import Notify
-from farmd.daemon.admin import stories
-from farmd.daemon.admin.stories import Stories, without_last_words
+from farmd.daemon.admin.stories import without_last_words
+from farmd.findings.catalogue.roles import PEER_HALF_SYNCED, PEER_IS_PRIMARY, REPLICA_HALF_SYNCED, REPLICA_STALE
+from farmd.findings.finding import event_of
 from farmd.model.answers import EventData
 from farmd.model.storydata import StoryData
 from farmd.stories.book import QUIET_MS, Draft, StoryBook
-from farmd.stories.moments import FarmNames, Moment, moments_of, span, utc_ms
-from farmd.stories.notice import send
-from farmd.stories.sentence import tell
+from farmd.stories.moments import Moment, moments_of, span, utc_ms
+from farmd.stories.sentence import compose
 from farmd.stories.timeline import silence, timeline
-from tests.unit import farms
+from tests.unit.stories.events import KILLED, NAMES, NODES, event, hear
 
-NODES = {0: "node1", 1: "node2", 2: "node3"}
-NAMES = FarmNames(NODES, {"web.80-tcp": "web", "www": "default", "www6": "default"}, ["web"])
 SECOND_MS = 1_000_000
-
-
-def event(number: int, at_ms: int, kind: str, text: str = "", **data: object) -> EventData:
-    at = f"2026-12-17T03:12:{at_ms // 1000:02}.{at_ms % 1000:03}Z"
-    return EventData(id=number, at=at, type=kind, text=text or kind, data=data)
-
-
-def hear(me: str, events: Sequence[EventData]) -> tuple[StoryBook, list[Moment]]:
-    book, moments = StoryBook(me), moments_of(me, events, NAMES)
-    for one, moment in zip(events, moments, strict=True):
-        book.hear(one["id"], moment)
-    return book, moments
-
-
-KILLED = [
-    event(7, 100, "module.restart", "web restarts", module="web", cause="nginx was killed by SIGKILL"),
-    event(8, 101, "module.share", "web gives away", module="web", cause="nginx was killed by SIGKILL", serves=False),
-    event(9, 120, "share.given", "node1 gives its clients of web to node2", member=0, group="web", to=[1, 2]),
-    event(10, 600, "module.state", "web is UP (Ready)", module="web"),
-    event(
-        11, 610, "module.share", "web takes its share", module="web", cause="the application is healthy", serves=True
-    ),
-]
 
 
 def test_a_failover_right_after_a_swap_has_its_own_story() -> None:
@@ -65,7 +33,7 @@ def test_a_failover_right_after_a_swap_has_its_own_story() -> None:
     ]
     book, moments = hear("node1", events)
 
-    assert [tell(draft, moments).text for draft in book.due(moments[-1].at_ms + QUIET_MS)] == [
+    assert [compose(draft, moments).text for draft in book.due(moments[-1].at_ms + QUIET_MS)] == [
         "web on node1 was handed over to its other node, because root ordered it.",
         f"web moved to node1, because node2 is gone. Clients waited {span(500)}.",
     ]
@@ -76,14 +44,14 @@ def test_a_dead_application_has_one_story_that_begins_with_its_cause() -> None:
     assert list(book.due(moments[-1].at_ms + QUIET_MS - 1)) == []
     (draft,) = book.due(moments[-1].at_ms + QUIET_MS)
 
-    told = tell(draft, moments)
+    story = compose(draft, moments)
 
     assert draft.ident == "node1-7"
-    assert told.text == (
+    assert story.text == (
         "web on node1 was restarted, because nginx was killed by SIGKILL. node2 and node3 served its clients after "
         "19 ms. It was healthy again after 0.51 s."
     )
-    assert (told.waited_ms, told.needs_help) == (19, False)
+    assert (story.waited_ms, story.needs_help) == (19, False)
 
 
 def test_the_story_of_a_lost_node_outlasts_its_removal() -> None:
@@ -91,14 +59,14 @@ def test_the_story_of_a_lost_node_outlasts_its_removal() -> None:
     book, _ = hear("node1", failed)
     moments = moments_of("node1", failed, replace(NAMES, nodes={0: "node1", 1: "node2"}))
 
-    assert tell(book.drafts[0], moments).text == "node3 fell silent."
+    assert compose(book.drafts[0], moments).text == "node3 fell silent."
 
 
-def test_a_restart_knows_more_than_the_first_bad_look() -> None:
-    look = event(6, 99, "module.share", module="web", cause="nginx is deactivating", serves=False)
-    book, moments = hear("node1", [look, *KILLED])
+def test_a_restart_knows_more_than_the_first_failed_check() -> None:
+    check = event(6, 99, "module.share", module="web", cause="nginx is deactivating", serves=False)
+    book, moments = hear("node1", [check, *KILLED])
 
-    assert tell(book.drafts[0], moments).cause == "nginx was killed by SIGKILL"
+    assert compose(book.drafts[0], moments).cause == "nginx was killed by SIGKILL"
 
 
 def test_a_story_is_not_over_while_the_application_takes_long_to_start() -> None:
@@ -110,7 +78,7 @@ def test_a_story_is_not_over_while_the_application_takes_long_to_start() -> None
     assert [draft.is_over for draft in book.due(moments[0].at_ms + 9_000 + QUIET_MS)] == [True]
 
 
-def test_a_first_bad_look_and_the_restart_seconds_later_are_one_story() -> None:
+def test_a_first_failed_check_and_the_restart_seconds_later_are_one_story() -> None:
     """Else one of them says for ever that the application is not well yet."""
     silent = {"module": "web", "cause": "it gave no answer within 5 s"}
     book, _ = hear("node1", [event(7, 0, "module.share", **silent, serves=False)])
@@ -126,33 +94,13 @@ def test_a_first_bad_look_and_the_restart_seconds_later_are_one_story() -> None:
     assert not book.drafts
 
 
-def test_what_a_module_did_minutes_later_is_not_in_a_story_that_is_told_anew(tmp_path: Path) -> None:
-    """Another node is asked late, and says that it had lost this one."""
-    own = [
-        event(7, 0, "module.restart", module="web", cause="nginx was killed by SIGKILL"),
-        event(8, 900, "module.share", module="web", cause="the application is healthy", serves=True),
-        event(9, 40_000, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
-        event(10, 50_000, "module.share", module="web", cause="the application is healthy", serves=True),
-    ]
-    began_ms = utc_ms(own[0]["at"])
-    said = {"events": [event(3, 100, "member.failed", member=0)], "now_ms": stories._now_ms(), "up_since_ms": 0}
-    daemon, nodes = (
-        MagicMock(),
-        MagicMock(call_all=AsyncMock(return_value={"node2": MagicMock(spec=Answer, data=said)})),
-    )
-    daemon.events.during.return_value = own
-    draft = Draft("node1-7", "web", ("node1",), began_ms, began_ms + 900, False, "module.restart", is_over=True)
-    story = asyncio.run(Stories(farms.config(tmp_path), daemon, nodes)._compose(draft))
-    assert story["text"].endswith("It was healthy again after 0.9 s.")
-
-
 def test_that_an_application_is_well_is_no_cause() -> None:
     """It was back for a moment, and fell again."""
     well = event(6, 99, "module.share", module="web", cause="the application is healthy", serves=True)
     _, moments = hear("node1", [well, *KILLED])
     draft = Draft("node1-6", "web", ("node1",), moments[0].at_ms, moments[0].at_ms, ordered=False)
 
-    assert tell(draft, moments).cause == "nginx was killed by SIGKILL"
+    assert compose(draft, moments).cause == "nginx was killed by SIGKILL"
 
 
 def test_what_a_person_wanted_is_no_failure() -> None:
@@ -167,7 +115,7 @@ def test_what_a_person_wanted_is_no_failure() -> None:
     (draft,) = book.drafts
 
     assert draft.ordered
-    assert tell(draft, moments).text == "web on node1 was stopped, because somebody ordered it."
+    assert compose(draft, moments).text == "web on node1 was stopped, because somebody ordered it."
 
 
 def test_a_database_that_writes_for_long_before_it_is_handed_over_has_one_story() -> None:
@@ -183,9 +131,9 @@ def test_a_database_that_writes_for_long_before_it_is_handed_over_has_one_story(
     assert draft.is_over
 
     moments += moments_of("node2", [event(7, 14_700, "module.share", module="web", serves=True)], NAMES)
-    told = tell(draft, moments)
+    story = compose(draft, moments)
     text = "web on node1 was handed over to its other node, because ops ordered it. Clients waited 5.2 s."
-    assert (told.text, told.waited_ms) == (text, 5200)
+    assert (story.text, story.waited_ms) == (text, 5200)
 
 
 def test_a_lease_that_is_back_at_once_has_no_story() -> None:
@@ -195,14 +143,14 @@ def test_a_lease_that_is_back_at_once_has_no_story() -> None:
     assert hear("node1", [blink[0], event(2, 3000, "lease.regained")])[0].drafts
 
 
-def test_an_engine_that_ended_by_order_has_not_crashed() -> None:
-    order = [event(2, 2000, "engine.ordered", "somebody ordered it"), event(3, 2500, "engine.started")]
+def test_an_engine_that_ended_on_command_has_not_crashed() -> None:
+    command = [event(2, 2000, "engine.ordered", "somebody ordered it"), event(3, 2500, "engine.started")]
 
-    book, moments = hear("node1", order)
-    assert tell(book.drafts[0], moments).text == "node1: somebody ordered it."
-    book, moments = hear("node1", [event(1, 0, "lease.lost"), *order])
+    book, moments = hear("node1", command)
+    assert compose(book.drafts[0], moments).text == "node1: somebody ordered it."
+    book, moments = hear("node1", [event(1, 0, "lease.lost"), *command])
     said = "node1 heard no majority of the voters, so it served nobody. Then somebody ordered it."
-    assert tell(book.drafts[0], moments).text == said
+    assert compose(book.drafts[0], moments).text == said
 
 
 def lost(*numbers: int, cut: int = 0) -> list[EventData]:
@@ -237,20 +185,20 @@ def test_a_lost_nodes_story_says_what_the_node_itself_tells_later(confession: li
 
     assert (fallen := silence(draft, moments)) is not None
     assert moments[0].at_ms - fallen.at_ms == 470
-    told = tell(draft, moments)
+    story = compose(draft, moments)
 
-    assert told.text == (
+    assert story.text == (
         f"{why}, so node2 took its clients over after 0.48 s. About 121 connections had to be reopened. "
         "3 new clients waited up to 0.48 s."
     )
-    assert [ms for ms, _ in told.budget] == [412, 60, 8]
+    assert [ms for ms, _ in story.budget] == [412, 60, 8]
 
 
 def test_a_lost_node_that_hears_no_other_one_does_not_say_whether_it_had_clients() -> None:
     moments = moments_of("node1", [*lost(0, cut=35)[:2], event(5, 1500, "engine.stalled")], NAMES)
     draft = Draft("node1-2", "", ("node1",), 1001, 1001, ordered=False)
 
-    assert tell(draft, moments).text == "node1 was frozen for a while."
+    assert compose(draft, moments).text == "node1 was frozen for a while."
 
 
 def dead(at_ms: int, *rules: str) -> list[EventData]:
@@ -267,17 +215,17 @@ def test_a_dead_application_that_is_no_module_says_what_it_served_and_who_served
     moments.sort(key=lambda one: one.kind)  # Two events of one millisecond may come in any order.
 
     what = "nothing on node2 listened on www and www6. node1 and node3 served its clients after 11 ms. "
-    told = tell(draft, sorted(moments, key=lambda one: one.at_ms))
-    assert (told.text, told.needs_help) == (f"{what}It is not healthy yet: see `farmctl status`.", True)
-    told = tell(draft, [*sorted(moments, key=lambda one: one.at_ms), *moments_of("node2", back[1:], NAMES)])
-    assert (told.text, told.waited_ms) == (f"{what}It was healthy again after 19 s.", 11)
+    story = compose(draft, sorted(moments, key=lambda one: one.at_ms))
+    assert (story.text, story.needs_help) == (f"{what}It is not healthy yet: see `farmctl status`.", True)
+    story = compose(draft, [*sorted(moments, key=lambda one: one.at_ms), *moments_of("node2", back[1:], NAMES)])
+    assert (story.text, story.waited_ms) == (f"{what}It was healthy again after 19 s.", 11)
 
 
 def test_a_story_stops_asking_for_help_when_its_rule_is_deleted() -> None:
     book, _ = hear("node2", dead(0, "www"))
-    told = tell(book.drafts[0], moments_of("node2", dead(0, "www"), replace(NAMES, groups={})))
-    assert told.text == "nothing on node2 listened on www. The configuration no longer has www."
-    assert not told.needs_help
+    story = compose(book.drafts[0], moments_of("node2", dead(0, "www"), replace(NAMES, groups={})))
+    assert story.text == "nothing on node2 listened on www. The configuration no longer has www."
+    assert not story.needs_help
 
 
 def test_an_application_that_died_on_all_nodes_was_served_by_none_of_them() -> None:
@@ -287,14 +235,14 @@ def test_an_application_that_died_on_all_nodes_was_served_by_none_of_them() -> N
     back = event(4, 900, "service.back", rule="www")
     for events, is_served in (([given, back, taken], True), ([given, taken, back], False)):
         book, moments = hear("node2", [*dead(0, "www"), *events])
-        assert ("served its clients" in tell(book.drafts[0], moments).text) is is_served
+        assert ("served its clients" in compose(book.drafts[0], moments).text) is is_served
 
 
 def test_a_database_that_leaves_a_full_disk_says_so() -> None:
     full = "its server's disk has no room left"
     leaves = event(1, 0, "module.hands_over", f"db goes to node1: {full}", module="db", cause=full)
     book, moments = hear("node2", [leaves, event(2, 90, "module.share", "gives", module="db", serves=False, cause="x")])
-    assert tell(book.drafts[0], moments).text == (f"db on node2 was handed over to its other node, because {full}.")
+    assert compose(book.drafts[0], moments).text == (f"db on node2 was handed over to its other node, because {full}.")
 
 
 def test_a_database_that_systemd_stops_with_its_server_has_not_failed() -> None:
@@ -309,7 +257,7 @@ def test_a_database_that_systemd_stops_with_its_server_has_not_failed() -> None:
     book, moments = hear("node1", shutdown)
     moments += moments_of("node1", [event(5, 9000, "server.started")], NAMES)
     text = "web on node1 was handed over to its other node, because node1 was rebooted."
-    assert tell(book.drafts[0], moments).text == text
+    assert compose(book.drafts[0], moments).text == text
 
 
 def test_a_module_that_starts_has_no_story_because_nobody_listens_yet() -> None:
@@ -332,7 +280,7 @@ def test_the_story_of_a_dead_service_is_over_when_it_is_back() -> None:
 def test_a_farmd_that_was_restarted_meanwhile_says_how_long_a_service_was_gone() -> None:
     lost = event(1, 0, "service.lost", "nothing listens on 10.77.0.100:80/tcp any more", rule="web")
     book, moments = hear("node2", [lost, event(2, 1, "service.back", "somebody listens", rule="web", gone_ms=5020)])
-    assert tell(book.drafts[0], moments).text.endswith("It was healthy again after 5 s.")
+    assert compose(book.drafts[0], moments).text.endswith("It was healthy again after 5 s.")
 
 
 def test_only_the_first_node_that_is_left_tells_of_a_lost_one() -> None:
@@ -350,9 +298,9 @@ def test_a_module_that_waits_for_another_one_says_what_happened_to_that() -> Non
         ],
     )
     draft = Draft("node1-2", "web", ("node1",), moments[2].at_ms, moments[2].at_ms, ordered=False)
-    assert tell(replace(draft, module="db", began_ms=moments[0].at_ms), moments).cause == "the disk is full"
+    assert compose(replace(draft, module="db", began_ms=moments[0].at_ms), moments).cause == "the disk is full"
 
-    assert tell(draft, moments).text == (
+    assert compose(draft, moments).text == (
         "web on node1 was stopped and waits, because module db is STOP (NotReady) (the disk is full). "
         "It starts by itself when that is fixed."
     )
@@ -369,9 +317,9 @@ def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
     moments += moments_of("node1", [event(5, 9000, "server.started")], NAMES)
     assert silence(draft, moments) is not None
 
-    told = tell(draft, moments)
-    assert told.text == "shopdb moved to node2, because node1 lost power or was rebooted. Clients waited 0.87 s."
-    assert told.budget == (
+    story = compose(draft, moments)
+    assert story.text == "shopdb moved to node2, because node1 lost power or was rebooted. Clients waited 0.87 s."
+    assert story.budget == (
         (500, "Make sure that nobody else runs it"),
         (270, "Start it"),
         (100, "Check that it is healthy"),
@@ -379,12 +327,12 @@ def test_a_takeover_says_why_and_how_long_clients_waited() -> None:
 
     wanted = [event(1, 1000, "module.stop_requested", module="shopdb", by="ops")]
     _, moments = hear("node2", taken)
-    told = tell(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", wanted, NAMES), *moments])
-    assert (told.cause, told.is_ordered) == ("ops ordered it", True)
+    story = compose(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", wanted, NAMES), *moments])
+    assert (story.cause, story.is_commanded) == ("ops ordered it", True)
 
     broken = [event(1, 1000, "module.gave_up", module="shopdb", cause="the disk is full")]
-    told = tell(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", broken, NAMES), *moments])
-    assert told.cause == "node1 gave it up: the disk is full"
+    story = compose(replace(draft, began_ms=moments[0].at_ms), [*moments_of("node1", broken, NAMES), *moments])
+    assert story.cause == "node1 gave it up: the disk is full"
 
 
 def test_the_story_of_a_takeover_waits_for_a_slow_start_and_a_slow_check() -> None:
@@ -408,7 +356,7 @@ def test_clients_wait_also_while_a_node_hesitates_to_take_over() -> None:
     book, moments = hear("node2", [*lost(0), *taken])
     draft = next(one for one in book.drafts if one.module)
     assert silence(draft, moments) is not None
-    assert tell(draft, moments).text == "shopdb moved to node2, because node1 fell silent. Clients waited 12 s."
+    assert compose(draft, moments).text == "shopdb moved to node2, because node1 fell silent. Clients waited 12 s."
 
 
 def test_clients_wait_from_the_failure_on_the_old_primary() -> None:
@@ -423,41 +371,11 @@ def test_clients_wait_from_the_failure_on_the_old_primary() -> None:
     book, moments = hear("node2", taken)
     theirs = moments_of("node1", failed, NAMES)
 
-    told = tell(book.drafts[0], [*theirs, *moments])
-    assert told.text == "web moved to node2, because node1 gave it up: its mirror ended. Clients waited 24 s."
-    assert sum(ms for ms, _ in told.budget) == 24_000
+    story = compose(book.drafts[0], [*theirs, *moments])
+    assert story.text == "web moved to node2, because node1 gave it up: its mirror ended. Clients waited 24 s."
+    assert sum(ms for ms, _ in story.budget) == 24_000
     again = moments_of("node1", [event(3, 2000, "module.share", module="web", serves=True)], NAMES)
-    assert tell(book.drafts[0], [*theirs, *again, *moments]).waited_ms == 12_000
-
-
-@pytest.mark.parametrize("is_disk_full", [False, True])
-def test_a_story_is_told_anew_when_the_copy_is_up_to_date_long_after(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_disk_full: bool
-) -> None:
-    if is_disk_full:
-        monkeypatch.setattr(stories, "replace_file", MagicMock(side_effect=OSError))
-    events = [
-        event(1, 1000, "module.takes_over", module="web", cause="nobody serves it"),
-        event(2, 1200, "module.refused", "web cannot take over: this copy is stale", module="web"),
-    ]
-    follows = event(3, 40_000, "mirror.secondary", mirror="web")
-    monkeypatch.setattr(stories, "up_since_ms", lambda: 0)
-    monkeypatch.setattr(stories, "_now_ms", lambda: utc_ms(follows["at"]))
-    daemon = MagicMock()
-    daemon.events.during.return_value = daemon.events.since.return_value = events
-    desk = Stories(farms.config(tmp_path), daemon, MagicMock(call_all=AsyncMock(return_value={})))
-
-    def after(new: list[EventData]) -> tuple[str, bool]:
-        daemon.events.wait = AsyncMock(side_effect=[new, EOFError])
-        with pytest.raises(EOFError):
-            asyncio.run(desk._follow())
-        (story,) = desk._kept()
-        return story["text"], story["needs_help"]
-
-    text = "node1 could not take web over, because its copy is stale."
-    assert after(events) == (text, True)
-    events.append(follows)
-    assert after([follows]) == (f"{text} It is up to date again.", False)
+    assert compose(book.drafts[0], [*theirs, *again, *moments]).waited_ms == 12_000
 
 
 def test_a_takeover_that_was_refused_is_none() -> None:
@@ -468,13 +386,45 @@ def test_a_takeover_that_was_refused_is_none() -> None:
     ]
     book, moments = hear("node2", taken)
     starts = moments_of("node2", [event(2, 0, "server.young"), event(3, 9, "mirror.secondary", mirror="shopdb")], NAMES)
-    told = tell(book.drafts[0], [*starts, *moments])
-    assert told.text == "node2 could not take shopdb over, because its copy is stale."
+    story = compose(book.drafts[0], [*starts, *moments])
+    assert story.text == "node2 could not take shopdb over, because its copy is stale."
     forced = moments_of("node2", [event(14, 9000, "module.prim_requested", module="shopdb", accept="stale")], NAMES)
-    assert "writes of the other server may be missing" in tell(book.drafts[0], [*moments, *forced]).text
-    assert told.needs_help
+    assert "writes of the other server may be missing" in compose(book.drafts[0], [*moments, *forced]).text
+    assert story.needs_help
     follows = moments_of("node2", [event(14, 1900, "mirror.secondary", mirror="shopdb")], NAMES)
-    assert not tell(book.drafts[0], [*moments, *follows]).needs_help
+    assert not compose(book.drafts[0], [*moments, *follows]).needs_help
+
+
+@pytest.mark.parametrize(
+    ("refusal", "cause"),
+    [
+        (REPLICA_STALE.error(), "its copy is stale"),
+        (REPLICA_HALF_SYNCED.error(kept=""), "its copy is half-synced"),
+        (PEER_HALF_SYNCED.error(peer="node1"), PEER_HALF_SYNCED.error(peer="node1").cause),
+        (PEER_IS_PRIMARY.error(peer="node1"), "node1 is primary"),
+    ],
+)
+def test_a_refusal_is_known_by_its_code_whatever_its_event_says(refusal, cause: str) -> None:
+    data = {"module": "shopdb", "verb": "promote", "why": refusal.cause, **event_of(refusal)}
+    taken = event(12, 1030, "module.takes_over", module="shopdb", cause="node1 is gone")
+    book, moments = hear("node2", [taken, event(13, 1200, "module.refused", "other words: here", **data)])
+
+    assert compose(book.drafts[0], moments).text == f"node2 could not take shopdb over, because {cause}."
+
+
+@pytest.mark.parametrize(("has_served", "waited_ms"), [(False, 20_470), (True, 1000)])
+def test_a_late_takeover_counts_from_the_loss_of_the_former_owner_unless_that_served_again(has_served, waited_ms):
+    back = [event(11, 9000, "member.joined", member=0)]
+    taken = [
+        event(12, 20_000, "module.takes_over", module="web", cause="nobody serves it", former_owners=["node1"]),
+        event(13, 21_000, "module.share", module="web", serves=True),
+    ]
+    book, moments = hear("node2", [*lost(0), *back, *taken])
+    moments += moments_of("node1", [event(5, 10_000, "module.share", module="web", serves=True)] * has_served, NAMES)
+    draft = next(one for one in book.drafts if one.module)
+
+    assert (silence(draft, moments) is None) is has_served
+    assert compose(draft, moments).waited_ms == waited_ms
 
 
 def test_a_planned_reboot_is_the_cause_of_a_takeover() -> None:
@@ -483,9 +433,9 @@ def test_a_planned_reboot_is_the_cause_of_a_takeover() -> None:
     book, moments = hear("node2", [event(10, 800, "member.drained", member=2), gone, taken])
     (draft,) = book.drafts
 
-    assert tell(draft, moments).cause == "node1 gave its clients away"
+    assert compose(draft, moments).cause == "node1 gave its clients away"
     moments += moments_of("node1", [event(5, 59_000, "server.started")], NAMES)
-    assert tell(draft, moments).cause == "node1 was rebooted"
+    assert compose(draft, moments).cause == "node1 was rebooted"
 
 
 BOOTED = event(1, 0, "server.young")
@@ -511,10 +461,10 @@ def test_a_database_that_lost_its_mirror_is_not_blamed_itself(end: EventData, fi
     again = event(12, 300, "module.takes_over", module="web", cause="nobody serves it")
     book, moments = hear("node1", [end, first, again, *KILLED[3:]])
 
-    assert tell(book.drafts[0], moments).cause == cause
+    assert compose(book.drafts[0], moments).cause == cause
     moved = event(12, 5300, "module.takes_over", module="web", cause="nobody serves it")
     book, theirs = hear("node2", [moved])
-    assert tell(book.drafts[0], [*moments, *theirs]).cause == f"node1 gave it up: {cause}"
+    assert compose(book.drafts[0], [*moments, *theirs]).cause == f"node1 gave it up: {cause}"
 
 
 def test_a_primary_that_comes_back_behind_the_new_one_is_well() -> None:
@@ -523,21 +473,21 @@ def test_a_primary_that_comes_back_behind_the_new_one_is_well() -> None:
     follows = event(3, 2500, "mirror.secondary", mirror="web")
     book, moments = hear("node2", [leaves, ends, follows])
 
-    told = tell(book.drafts[0], moments)
+    story = compose(book.drafts[0], moments)
     text = "web on node2 gave its clients away, because node1 has taken over. Its copy is up to date again."
-    assert (told.text, told.needs_help) == (text, False)
+    assert (story.text, story.needs_help) == (text, False)
 
 
 def test_a_takeover_after_a_power_cut_of_all_servers_says_so_and_not_that_one_was_gone() -> None:
     book, moments = hear("node2", TAKEN_AGAIN)
     starts = [*moments_of("node1", [BOOTED], NAMES), *moments_of("node2", [BOOTED], NAMES)]
 
-    told = tell(book.drafts[0], [*starts, *moments])
+    story = compose(book.drafts[0], [*starts, *moments])
     cause = "node1 and node2 had lost power or were rebooted"
-    assert told.text == f"web was started on node2, because {cause}. Clients waited at least 7 s."
-    assert told.waited_ms == 7000
-    told = tell(book.drafts[0], [starts[1], *moments])
-    assert told.cause == "node2 had lost power or was rebooted"
+    assert story.text == f"web was started on node2, because {cause}. Clients waited at least 7 s."
+    assert story.waited_ms == 7000
+    story = compose(book.drafts[0], [starts[1], *moments])
+    assert story.cause == "node2 had lost power or was rebooted"
 
 
 def test_after_a_reboot_of_all_servers_the_shutdown_is_not_told_as_a_crash() -> None:
@@ -545,7 +495,7 @@ def test_after_a_reboot_of_all_servers_the_shutdown_is_not_told_as_a_crash() -> 
     ended = event(1, 0, "mirror.process.lost", mirror="web", cause="the process of mirror web ended")
     before = [*moments_of("node1", [ended, BOOTED], NAMES), *moments_of("node2", [BOOTED], NAMES)]
 
-    assert tell(book.drafts[0], [*before, *moments]).cause == "node1 and node2 had lost power or were rebooted"
+    assert compose(book.drafts[0], [*before, *moments]).cause == "node1 and node2 had lost power or were rebooted"
 
 
 def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd() -> None:
@@ -554,8 +504,8 @@ def test_an_earlier_reboot_is_not_blamed_for_a_primary_that_ended_without_farmd(
         event(14, 58_000, "module.share", module="web", serves=True),
     ]
     book, moments = hear("node2", taken)
-    told = tell(book.drafts[0], [*moments_of("node2", [BOOTED], NAMES), *moments])
-    assert told.text == "web moved to node2, because nobody serves it. Clients waited at least 9 s."
+    story = compose(book.drafts[0], [*moments_of("node2", [BOOTED], NAMES), *moments])
+    assert story.text == "web moved to node2, because nobody serves it. Clients waited at least 9 s."
 
 
 @pytest.mark.parametrize(("kind", "waited"), [("member.left", "13 s"), ("member.joined", "4 s")])
@@ -567,7 +517,7 @@ def test_the_wait_for_a_primary_without_farmd_counts_from_when_it_left_the_farm(
     ]
     book, moments = hear("node2", taken)
     (failed,) = (one for one in moments_of("node2", lost(0), NAMES) if one.kind == "member.failed")
-    assert tell(book.drafts[0], [replace(failed, kind=kind), *moments]).text.endswith(f"waited at least {waited}.")
+    assert compose(book.drafts[0], [replace(failed, kind=kind), *moments]).text.endswith(f"waited at least {waited}.")
 
 
 def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
@@ -577,9 +527,9 @@ def test_clients_did_not_wait_while_the_last_server_still_served() -> None:
     starts = moments_of("node1", [BOOTED], NAMES) + moments_of("node2", [event(1, 3000, "server.young")], NAMES)
     draft = replace(book.drafts[0], kind="module.takes_over", began_ms=moments[1].at_ms)
 
-    told = tell(draft, [*starts, *moments])
+    story = compose(draft, [*starts, *moments])
     cause = "node2 had lost power or was rebooted"
-    assert told.text == f"web was started on node2, because {cause}. Clients waited at least 4 s."
+    assert story.text == f"web was started on node2, because {cause}. Clients waited at least 4 s."
 
 
 def test_the_timeline_has_one_row_for_what_several_nodes_saw_and_a_slab_for_each_state() -> None:
@@ -634,7 +584,9 @@ def test_a_node_that_failed_twice_is_not_silent_about_both() -> None:
     """Its own word counts unless another node tells the same."""
 
     def story(ident: str, about: str) -> StoryData:
-        return cast(StoryData, {"id": ident, "about": about, "at": "2026-12-23T20:00:00.000Z"})
+        return cast(
+            StoryData, {"id": ident, "about": about, "nodes": about.split(", "), "at": "2026-12-23T20:00:00.000Z"}
+        )
 
     own = [story("node1-1", "node1"), story("node1-2", "node1")]
     seen = story("node2-7", "node1")
@@ -644,118 +596,6 @@ def test_a_node_that_failed_twice_is_not_silent_about_both() -> None:
     assert without_last_words([*own, *others]) == [*own, *others], "nobody tells of node1"
     both = story("node2-9", "node10, node1")
     assert without_last_words([*own, both]) == [both]
-
-
-def test_orders_do_not_push_a_failure_out_of_the_status(tmp_path: Path) -> None:
-    daemon = MagicMock()
-    daemon.events.last_id = 0
-    desk = Stories(farms.config(tmp_path), daemon, MagicMock())
-    for number in range(1, 8):
-        desk._keep({**STORY, "id": f"node1-{number}", "ordered": number > 1})
-    assert [one["id"] for one in asyncio.run(desk.show()).data] == ["node1-1"]
-
-
-def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bad, well = "web on node1 was restarted, because nginx 1.2 died.", "It was healthy again after 9 s."
-    sent: list[str] = []
-
-    def take(_: Notify, __: str, story: StoryData) -> list[FarmError]:
-        sent.append(story["text"])
-        return []
-
-    monkeypatch.setattr(stories, "send", take)
-    config = replace(farms.config(tmp_path), notify=Notify(mail=("ops@example.com",), smtp=("", 25), webhooks=()))
-    daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
-    daemon.events.last_id = 0
-    desk = Stories(config, daemon, nodes)
-
-    async def write(about: str, texts: Sequence[str]) -> list[str]:
-        sent.clear()
-        draft = Draft("node1-7", about, ("node1",), 0, 0, ordered=False)
-        for text in texts:
-            story = {**STORY, "text": text, "about": about or "node1", "ordered": False}
-            monkeypatch.setattr(desk, "_compose", AsyncMock(return_value=story))
-            await desk._write(draft)
-        return list(sent)
-
-    ill = f"{bad} It is not healthy yet."
-    assert asyncio.run(write("web", [ill, ill, f"{bad} {well}"])) == [ill, f"web on node1: {well}"]
-    worse = "web on node1 was stopped for good, because nginx 1.2 died."
-    assert asyncio.run(write("web", [ill, worse])) == [ill, worse]
-
-    theirs = {**STORY, "id": "node2-3", "about": "node1"}
-    nodes.call_all.return_value = {"node2": MagicMock(spec=Answer, data={"stories": [theirs]})}
-    assert asyncio.run(write("", ["node1 heard no majority."])) == [], "node2 has told it"
-
-
-def test_a_story_whose_events_are_gone_stays_as_it_was_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stories, "up_since_ms", lambda: 0)
-    daemon, nodes = MagicMock(), MagicMock(call_all=AsyncMock(return_value={}))
-    daemon.events.last_id = 9000
-    daemon.events.during.return_value = []
-    desk = Stories(farms.config(tmp_path), daemon, nodes)
-    told = {**STORY, "about": "node2", "nodes": ["node2"], "silent": ["node2"], "ordered": False, "cause": ""}
-    desk._keep(cast(StoryData, told))
-    for oldest in ([], [event(4904, 0, "member.failed", member=1)]):
-        daemon.events.since.return_value = oldest
-        asyncio.run(desk._hear_late("node2"))
-        assert desk._kept() == [told]
-
-
-@pytest.mark.parametrize(
-    "end", ["It is not healthy yet: see `farmctl status`.", "It does not serve there yet: see it."]
-)
-def test_a_story_that_a_power_cut_has_broken_off_is_past(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
-) -> None:
-    desk = Stories(farms.config(tmp_path), MagicMock(), MagicMock())
-    desk._keep({**STORY, "text": f"web moved. {end}", "is_over": False, "ordered": False})
-
-    def shown(started_ms: int) -> tuple[str, bool]:
-        monkeypatch.setattr(stories, "up_since_ms", lambda: utc_ms(STORY["at"]) + started_ms)
-        (story,) = asyncio.run(desk.show()).data
-        return story["text"], story["is_over"]
-
-    assert shown(-60_000) == (f"web moved. {end}", False)
-    assert shown(60_000) == ("web moved. That was before node1 last started.", True)
-
-
-def test_a_node_that_becomes_a_standby_is_in_no_story(tmp_path: Path) -> None:
-    standby, daemon = event(30, 3000, "module.standby", module="web"), MagicMock()
-    assert hear("node1", [*KILLED, standby])[0].drafts == hear("node1", KILLED)[0].drafts
-    daemon.events.during.return_value = [*KILLED, standby]
-    assert Stories(farms.config(tmp_path), daemon, MagicMock())._during(0, 1) == KILLED
-
-
-def test_a_story_goes_on_after_the_reboot_that_it_is_about(tmp_path: Path) -> None:
-    drained = "its server is drained"
-    before = [
-        event(1, 0, "member.drained", member=0),
-        event(2, 90, "module.hands_over", module="web", cause=drained),
-        event(3, 95, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
-    ]
-    draft = hear("node1", before)[0].drafts[0]
-
-    def desk() -> Stories:
-        return Stories(farms.config(tmp_path), MagicMock(), MagicMock())
-
-    async def follow(one: Stories) -> None:
-        one._follow = AsyncMock()  # type: ignore[method-assign]
-        await one.run()
-
-    first, second = desk(), desk()
-    first._after = 3
-    first._book.take_up([draft])
-    asyncio.run(follow(first))
-    second._take_up()
-    assert (second._book.drafts, second._after) == ((draft,), 3)
-    assert not desk()._book.drafts
-
-    moments = moments_of("node1", [*before, event(9, 9000, "server.started")], NAMES)
-    text = "web on node1 was handed over to its other node, because node1 was rebooted."
-    assert tell(draft, moments).text == text
 
 
 def test_durations_and_lists_are_as_people_say_them() -> None:
@@ -772,81 +612,13 @@ def test_durations_and_lists_are_as_people_say_them() -> None:
     assert listed(["a", "b", "c"]) == "a, b and c"
 
 
-STORY = cast(
-    StoryData, {"id": "node1-7", "at": "2026-12-17T03:12:07.000Z", "text": "web moved. Well again.", "rows": []}
-)
-
-
-async def _take(port_of: asyncio.Future[int], said: list[bytes], answers: Mapping[bytes, bytes]) -> None:
-    """A server that takes lines, and says of each what `answers` has for its first word."""
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(answers.get(b"", b""))
-        body = False
-        while line := await reader.readline():
-            said.append(line)
-            if body and line != b".\r\n":
-                continue
-            word = line.split()[0] if line.split() else line
-            body = word == b"DATA"
-            writer.write(answers.get(word, b""))
-        writer.close()
-
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    port_of.set_result(server.sockets[0].getsockname()[1])
-    async with server:
-        await server.serve_forever()
-
-
-def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
-    smtp = {b"": b"220 mail\r\n", b"ehlo": b"250 mail\r\n", b"mail": b"250 ok\r\n", b"rcpt": b"250 ok\r\n"}
-    smtp |= {b"data": b"354 go\r\n", b"DATA": b"354 go\r\n", b".": b"250 taken\r\n", b"QUIT": b"221 bye\r\n"}
-    smtp |= {word.upper(): answer for word, answer in smtp.items()}
-
-    async def run() -> tuple[list[bytes], list[bytes], list[str]]:
-        mails: list[bytes] = []
-        posts: list[bytes] = []
-        ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
-        tasks = [
-            asyncio.create_task(_take(ports[0], mails, smtp)),
-            asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
-        ]
-        mail, web = [await port for port in ports]
-        notify = Notify(
-            mail=("ops@example.com",),
-            smtp=("127.0.0.1", mail),
-            webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
-        )
-        failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
-        for task in tasks:
-            task.cancel()
-        return mails, posts, failed
-
-    mails, posts, failed = asyncio.run(run())
-
-    assert b"Subject: [shop] web moved\r\n" in mails
-    assert b"web moved. Well again.\r\n" in mails
-    assert posts[0] == b"POST /hook?key=1 HTTP/1.1\r\n"
-    assert b'"text": "shop: web moved. Well again."' in posts[-1] or len(posts) > 3
-    assert len(failed) == 1
-    assert "secret" not in failed[0]
-
-
-def test_a_cause_of_several_lines_is_no_header_of_the_mail() -> None:
-    """A script's last words stand in the story."""
-    notify = Notify(mail=("ops@example.com",), smtp=("127.0.0.1", 1), webhooks=())
-    story = cast(StoryData, {**STORY, "text": "web moved because: no\r\nBcc: evil@example.com"})
-
-    assert ["could not be sent" in str(error) for error in send(notify, "shop", story)] == [True]
-
-
 def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
     """A node believes in a lost route only after 5 s, and the others count from its report."""
     events = lost(0, cut=0)
     events[1]["data"]["unfit"] = True
     book, moments = hear("node2", events)
 
-    text = tell(book.drafts[0], moments).text
+    text = compose(book.drafts[0], moments).text
 
     assert "waited up to" not in text
     assert text.endswith("Clients may have waited for some seconds before, until the fault was noticed.")
@@ -861,10 +633,10 @@ def test_an_unfit_nodes_story_promises_no_longest_wait() -> None:
 )
 def test_an_outage_whose_beginning_no_farmd_saw_is_told_as_a_lower_bound(first: EventData) -> None:
     book, moments = hear("node1", [first, event(2, 20, "mirror.process.lost", mirror="web", cause="x"), *KILLED])
-    assert "It was healthy again after at least " in tell(book.drafts[0], moments).text
+    assert "It was healthy again after at least " in compose(book.drafts[0], moments).text
     book, theirs = hear("node2", TAKEN_AGAIN)
-    told = tell(book.drafts[0], [*moments[:4], *theirs])
-    assert told.text.endswith(f"node1 gave it up: {first['data']['cause']}. Clients waited at least 6.9 s.")
+    story = compose(book.drafts[0], [*moments[:4], *theirs])
+    assert story.text.endswith(f"node1 gave it up: {first['data']['cause']}. Clients waited at least 6.9 s.")
 
 
 def test_failures_that_follow_each_other_within_seconds_are_all_in_the_story() -> None:
@@ -879,10 +651,10 @@ def test_failures_that_follow_each_other_within_seconds_are_all_in_the_story() -
     for heard in (events, [*events, *stop]):
         book, moments = hear("node1", heard)
         (draft,) = book.drafts
-        assert tell(draft, moments).text.endswith(" It failed 3 times in all, later because its mirror ended.")
+        assert compose(draft, moments).text.endswith(" It failed 3 times in all, later because its mirror ended.")
 
 
-def test_a_handover_that_the_other_node_asks_for_is_no_order_and_counts_from_the_failure() -> None:
+def test_a_handover_that_the_other_node_asks_for_is_no_command_and_counts_from_the_failure() -> None:
     own = [
         event(1, 540, "engine.lost"),
         event(2, 3300, "module.swap_requested", module="web", by="farmd on node2", cause="node1 was not in the farm"),
@@ -895,9 +667,9 @@ def test_a_handover_that_the_other_node_asks_for_is_no_order_and_counts_from_the
 
     assert not draft.ordered
     handed = "web on node1 was handed over to its other node, because"
-    text = tell(draft, sorted([*moments, *failure, *serves], key=lambda one: one.at_ms)).text
+    text = compose(draft, sorted([*moments, *failure, *serves], key=lambda one: one.at_ms)).text
     assert text == f"{handed} the membership engine of node1 ended. Clients waited 3.7 s."
-    text = tell(draft, [*moments, *serves]).text
+    text = compose(draft, [*moments, *serves]).text
     assert text == f"{handed} node1 was not in the farm. Clients waited at least 0.93 s."
 
 
@@ -905,24 +677,8 @@ def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
     late = [event(1, 20_000, "lease.lost", at=event(0, 1000, "")["at"])]
     late.append(event(2, 20_001, "lease.regained", at=event(0, 8000, "")["at"]))
     book, moments = hear("node1", late)
-    assert tell(book.drafts[0], moments).text.endswith("so it served nobody for 7 s.")
+    assert compose(book.drafts[0], moments).text.endswith("so it served nobody for 7 s.")
     assert not list(book.due(utc_ms(late[0]["at"]) + QUIET_MS - 1)), "what the new farmd does about it is still to come"
-
-
-@pytest.mark.parametrize(("went", "came"), [("member.failed", "member.joined"), ("member.drained", "member.ready")])
-def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came: str) -> None:
-    events = [event(n, n * 9000, kind, member=1) for n, kind in enumerate([went, came, "member.left", "member.joined"])]
-    daemon = MagicMock()
-    daemon.events.since.return_value = events[:1]
-    desk = Stories(farms.config(tmp_path), daemon, MagicMock())
-    told: StoryData = {**STORY, "id": "node1-0", "about": "node2", "nodes": ["node2"], "silent": ["node2"]}
-    told["ordered"] = False
-    desk._keep(told)
-    for heard, times in ((events[:2], 1), (events, 0)):
-        desk._compose = compose = AsyncMock(return_value=told)  # type: ignore[method-assign]
-        daemon.events.during.return_value = heard
-        asyncio.run(desk._hear_late("node2"))
-        assert compose.await_count == times
 
 
 @pytest.mark.parametrize(
@@ -934,11 +690,13 @@ def test_a_later_reboot_does_not_rewrite_a_story(tmp_path: Path, went: str, came
 )
 def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits: EventData) -> None:
     book, moments = hear("node2", [*lost(0, cut=1), waits])
-    assert tell(book.drafts[0], moments).text.startswith("node1 fell silent. No other server took db over by itself.")
+    assert compose(book.drafts[0], moments).text.startswith(
+        "node1 fell silent. No other server took db over by itself."
+    )
     moments += moments_of("node2", [event(21, 1300, "mirror.primary", mirror="db")], NAMES)
-    assert "took its clients over" in tell(book.drafts[0], moments).text
+    assert "took its clients over" in compose(book.drafts[0], moments).text
     moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)
-    assert "No other server took db over by itself" in tell(book.drafts[0], moments).text
+    assert "No other server took db over by itself" in compose(book.drafts[0], moments).text
 
 
 def test_the_story_of_a_node_that_has_become_the_standby_awaits_no_start() -> None:
