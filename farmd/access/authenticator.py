@@ -33,7 +33,7 @@ class Authenticator:
         self.accounts: Accounts = {}
         """As `farmd.daemon.admin.users` keeps them."""
         self.may_administer: Callable[[str], bool] = lambda _: True
-        """Whether orders of administrators are taken from this address of the network now."""
+        """Whether commands of administrators are taken from this address of the network now."""
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:
         """The caller who sent this header, and the digest of the only request that it may make ("": any request).

@@ -27,7 +27,7 @@ from farmd.findings.catalogue.other_systems import (
     EMAIL_NOT_VERIFIED,
     ID_TOKEN_OF_OTHER_LOGIN,
     ID_TOKEN_UNREADABLE,
-    NAME_NOT_TOLD,
+    NAME_CLAIM_MISSING,
     PROVIDER_OF_OTHER_ISSUER,
     PROVIDER_REFUSES,
     PROVIDER_UNREACHABLE,
@@ -135,9 +135,9 @@ def claims_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) ->
 
 
 def name_in(provider: OpenIdProvider, claims: Mapping[str, Any]) -> str:
-    """The name that the person's account would have. Raises NotPermitted if the provider tells none that counts."""
+    """The name that the person's account would have. Raises NotPermitted if the provider gives none that counts."""
     if claims.get(provider.claim) in (None, ""):
-        raise NAME_NOT_TOLD.error(claim=provider.claim, file=FILE)
+        raise NAME_CLAIM_MISSING.error(claim=provider.claim, file=FILE)
     name = str(claims[provider.claim]).lower()
     if not _has_name(provider, claims):
         raise EMAIL_NOT_VERIFIED.error(name=name, file=FILE)

@@ -129,8 +129,8 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
     if what in ("drill", "trial"):
         name = given.get("modules", "")
         call = Call("POST", f"/v1/drills/{quote(name, safe='')}", {"standby": what == "trial"})
-        title, detail = say(f"order.{what}_title", module=name), say(f"order.{what}_detail")
-        return CommandQuestion(title, detail, say(f"order.{what}"), f"/modules/{quote(name, safe='')}", (call,))
+        title, detail = say(f"command.{what}_title", module=name), say(f"command.{what}_detail")
+        return CommandQuestion(title, detail, say(f"command.{what}"), f"/modules/{quote(name, safe='')}", (call,))
     if what in ("compare", "mend"):
         return _compare(seen, what, next((given[kind] for kind in ("modules", "mirrors") if kind in given), ""), given)
     if what == "rollback" and given.get("revision", "").isdecimal():
@@ -145,13 +145,13 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
         if not is_stopped(seen, name):
             # A new configuration leaves applications as they are: this one would run on, and nobody would watch it.
             raise MODULE_STILL_RUNS.error(module=name)
-        title, detail = say("order.remove_title", module=name), say("order.remove_detail")
+        title, detail = say("command.remove_title", module=name), say("command.remove_detail")
         call = Call("POST", "/v1/configuration", {"module": name})
-        return CommandQuestion(title, detail, say("order.remove"), "/", (call,))
+        return CommandQuestion(title, detail, say("command.remove"), "/", (call,))
     if what == "notice":
-        title, detail = say("order.notice_title"), say("order.notice_detail")
+        title, detail = say("command.notice_title"), say("command.notice_detail")
         call = Call("POST", "/v1/stories/test")
-        return CommandQuestion(title, detail, say("order.notice"), "/configuration", (call,))
+        return CommandQuestion(title, detail, say("command.notice"), "/configuration", (call,))
     if what == "unplan":
         path = f"{seen.api(given.get('node', ''))}/planned/{quote(given.get('id', ''), safe='')}"
         title, detail = say("planned.unplan_title"), given.get("what", "")
@@ -167,14 +167,14 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
 def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
     way = seen.api(name if name in seen.others else seen.asked)  # It knows what it can hand over.
-    detail = say("order.drain_detail", connections=count("connection", member["connections"] or 0))
-    then_off = say("order.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
+    detail = say("command.drain_detail", connections=count("connection", member["connections"] or 0))
+    then_off = say("command.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
     if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
-        then_off = say("order.drain_only_copy", modules=", ".join(only_here))
+        then_off = say("command.drain_only_copy", modules=", ".join(only_here))
     return CommandQuestion(
-        say("order.drain_title", node=name),
+        say("command.drain_title", node=name),
         f"{detail} {then_off}",
-        say("order.drain"),
+        say("command.drain"),
         node_href(name),
         (Call("POST", f"{way}/members/{quote(name, safe='')}/drain"),),
         also=tuple(_moves(seen, name)),
@@ -186,30 +186,30 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
 def _moves(seen: Seen, node: str) -> Iterator[str]:
     """What a drain means for the two copies of each mirror on `node`."""
     for copies in pairs(seen):
-        other = next((one for one in copies.told if one != node), "")
-        if copies.in_sync and other and node in copies.told:
+        other = next((one for one in copies.reports if one != node), "")
+        if copies.in_sync and other and node in copies.reports:
             if copies.primary == node and not moves_by_itself(seen, copies.name, other):
-                yield say("order.drain_stays", module=copies.name)
+                yield say("command.drain_stays", module=copies.name)
                 continue
             if copies.primary == node:
-                yield say("order.drain_moves", module=copies.name, node=other)
-            yield say("order.drain_alone", module=copies.name, node=node)
+                yield say("command.drain_moves", module=copies.name, node=other)
+            yield say("command.drain_alone", module=copies.name, node=node)
 
 
 def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
-    title, detail = say("order.ready_title", node=name), say("order.ready_detail")
+    title, detail = say("command.ready_title", node=name), say("command.ready_detail")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/ready")
     preview = Preview(name, MemberChange.UNDRAIN)
-    return CommandQuestion(title, detail, say("order.ready"), node_href(name), (call,), preview=preview)
+    return CommandQuestion(title, detail, say("command.ready"), node_href(name), (call,), preview=preview)
 
 
 def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> CommandQuestion:
     name = member["name"]
-    title, detail = say("order.alone_title", node=name), say("order.alone_detail")
+    title, detail = say("command.alone_title", node=name), say("command.alone_detail")
     # It has to say so itself.
     call = Call("POST", f"{seen.api(name)}/members/{quote(name, safe='')}/ready", {"alone": True})
-    return CommandQuestion(title, detail, say("order.alone"), node_href(name), (call,), can_wait=False)
+    return CommandQuestion(title, detail, say("command.alone"), node_href(name), (call,), can_wait=False)
 
 
 def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
@@ -219,10 +219,10 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> Command
     if not text.isascii() or not text.isdigit() or int(text[:4]) > MAX_WEIGHT:
         raise NOT_A_WEIGHT.error(text=repr(text), most=MAX_WEIGHT)
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/weight", {"weight": int(text)})
-    title, detail = say("order.weight_title", node=name), say("order.weight_detail")
+    title, detail = say("command.weight_title", node=name), say("command.weight_detail")
     preview = Preview(name, MemberChange.WEIGHT, int(text))
-    asks = CommandField("weight", say("order.weight_label"), str(int(text)), MAX_WEIGHT, name)
-    return CommandQuestion(title, detail, say("order.weight"), node_href(name), (call,), asks=asks, preview=preview)
+    asks = CommandField("weight", say("command.weight_label"), str(int(text)), MAX_WEIGHT, name)
+    return CommandQuestion(title, detail, say("command.weight"), node_href(name), (call,), asks=asks, preview=preview)
 
 
 def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
@@ -262,7 +262,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     return CommandQuestion(
         say("removal.title", node=name),
         detail,
-        say("removal.order"),
+        say("removal.command"),
         _operation_href(seen.asked, "removal"),
         calls,
         preview=preview if member["role"] == Role.NODE else None,
@@ -273,9 +273,9 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
 def _third_vote(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
     place = given.get("store", seen.third_vote["store"] if seen.third_vote else "").strip()
     call = Call("POST", "/v1/configuration", {"third_vote": place})
-    title, detail = say("order.third_title"), say("order.third_detail", node=seen.asked)
-    asks = CommandField("store", say("order.third_label"), place)
-    return CommandQuestion(title, detail, say("order.third"), "/", (call,), asks=asks)
+    title, detail = say("command.third_title"), say("command.third_detail", node=seen.asked)
+    asks = CommandField("store", say("command.third_label"), place)
+    return CommandQuestion(title, detail, say("command.third"), "/", (call,), asks=asks)
 
 
 def is_stopped(seen: Seen, module: str) -> bool:
@@ -284,9 +284,9 @@ def is_stopped(seen: Seen, module: str) -> bool:
 
 
 def _module(seen: Seen, what: str, module: str, node: str, then: str) -> CommandQuestion:
-    told = {one["name"]: data for one in seen.nodes if (data := seen.module(module, one["name"]))}
+    modules = {one["name"]: data for one in seen.nodes if (data := seen.module(module, one["name"]))}
     # The primary last: else another server would take the module over.
-    have = sorted(told, key=lambda name: told[name]["state"] in ("PRIM", "ALONE"))
+    have = sorted(modules, key=lambda name: modules[name]["state"] in ("PRIM", "ALONE"))
     nodes = have if node == "all" and what in ("start", "stop") else [node]
     if not nodes or not set(nodes) <= set(have):
         raise NO_MODULE_ON_NODE.error(module=module, node=node)
@@ -294,13 +294,13 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
     verb, body = ("prim", {"accept": "first"}) if what == "first" else (what, {})
     calls = tuple(Call("POST", f"{seen.api(one)}{path}/{verb}", body) for one in nodes)
     if node == "all":
-        title, detail = say(f"order.{what}_all_title", module=module), say(f"order.{what}_all_detail")
-        also = (say("order.remove_later"),) if then == "remove" else ()
-        return CommandQuestion(title, detail, say(f"order.{what}_all"), path, calls, also=also)
-    title, detail = say(f"order.{what}_title", module=module, node=node), say(f"order.{what}_detail")
+        title, detail = say(f"command.{what}_all_title", module=module), say(f"command.{what}_all_detail")
+        also = (say("command.remove_later"),) if then == "remove" else ()
+        return CommandQuestion(title, detail, say(f"command.{what}_all"), path, calls, also=also)
+    title, detail = say(f"command.{what}_title", module=module, node=node), say(f"command.{what}_detail")
     both = _swapped(seen, module, node) if what == "swap" else ((), ())
     may_lose = module if what == "prim" else ""
-    return CommandQuestion(title, detail, say(f"order.{what}"), path, calls, *both, may_lose=may_lose)
+    return CommandQuestion(title, detail, say(f"command.{what}"), path, calls, *both, may_lose=may_lose)
 
 
 def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
@@ -322,11 +322,11 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
         raise NO_COMMAND_OF_BARE_MIRROR.error(verb=what)
     verb, body = _ON_MIRROR[what]
     call = Call("POST", f"{seen.api(node)}{path}/{verb}", body)
-    title = say(f"order.{what}_title", module=name, node=node)
-    detail = say("order.prim_by_hand" if what == "prim" else f"order.{what}_detail")
+    title = say(f"command.{what}_title", module=name, node=node)
+    detail = say("command.prim_by_hand" if what == "prim" else f"command.{what}_detail")
     both = _swapped(seen, name, node) if what == "swap" else ((), ())
     may_lose = name if what == "prim" else ""
-    return CommandQuestion(title, detail, say(f"order.{what}"), path, (call,), *both, may_lose=may_lose)
+    return CommandQuestion(title, detail, say(f"command.{what}"), path, (call,), *both, may_lose=may_lose)
 
 
 def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
@@ -345,15 +345,15 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Comm
 
 def planned(title: str, calls: Sequence[Call], at: str) -> Call:
     """The call that has this server give all of them at the time `at`, such as `02:00`."""
-    told = [{"method": one.method, "path": one.path, "body": dict(one.body)} for one in calls]
-    return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": told})
+    requests = [{"method": one.method, "path": one.path, "body": dict(one.body)} for one in calls]
+    return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": requests})
 
 
 def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
     """Which loss would have to be accepted (empty: none helps), and the refusal without farmctl's words for that."""
     if not error.accept or copies is None:
         return "", error
-    step = remedy_of(error) + say("order.accept_below")
+    step = remedy_of(error) + say("command.accept_below")
     return error.accept, reworded(error, subject=copies.name, next_step=step)
 
 

@@ -77,7 +77,7 @@ def _of_pair(seen: Seen, service: Service, copies: CopyPair, node: str, standby:
         return ServiceFate(say("nodepage.stays_alone", node=copies.primary), goes_on=True)
     if not (standby and copies.in_sync):
         return ServiceFate(say("nodepage.stops"))
-    lacks_third_vote = any(copy.get("arbiter") == "operator" for copy in copies.told.values())
+    lacks_third_vote = any(copy.get("arbiter") == "operator" for copy in copies.reports.values())
     if lacks_third_vote or not moves_by_itself(seen, copies.name, standby):
         return ServiceFate(say("nodepage.needs_person", node=standby))
     if is_doubtful or not any(one["name"] == standby and one["state"] == MemberState.UP for one in seen.nodes):
@@ -87,9 +87,9 @@ def _of_pair(seen: Seen, service: Service, copies: CopyPair, node: str, standby:
 
 def _is_doubtful(seen: Seen, service: Service, copies: CopyPair) -> bool:
     """Whether a server knows of something that may keep one copy from going on without the other."""
-    if any(copy.get("has_failover_trouble") or copy.get("has_disk_trouble") for copy in copies.told.values()):
+    if any(copy.get("has_failover_trouble") or copy.get("has_disk_trouble") for copy in copies.reports.values()):
         return True
-    modules = (seen.module(service.name, node) for node in copies.told)
+    modules = (seen.module(service.name, node) for node in copies.reports)
     if any(one and one["state"] == "SECOND" and "trial" in one and not one["trial"]["good"] for one in modules):
         return True
     errors = (one for _, one in seen.problems() if one["severity"] == "error" and not seen.only_says_lost(one))

@@ -170,8 +170,8 @@ async def _chart(
     asked = urlencode({"seconds": SPANS_S[span], "points": points} | ({"group": group} if group else {}))
     history = NodeHistory(SPANS_S[span])
     with suppress(FarmError):
-        told = (await visit.get(f"/v1/history?{asked}")).data
-        history = NodeHistory(SPANS_S[span], told["step_seconds"], told["points"])
+        series = (await visit.get(f"/v1/history?{asked}")).data
+        history = NodeHistory(SPANS_S[span], series["step_seconds"], series["points"])
     return {"span": span, "chart": chart(title, history, nodes, seen.at, stories, unit=" %" if group else "")}
 
 
@@ -189,14 +189,14 @@ async def events(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pa
 async def story(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Why something failed over."""
     seen = await poller.poll(visit)
-    told = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
-    answers = storypage.answers(told)
+    found = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
+    answers = storypage.answers(found)
     values = {
-        "story": storypage.folded(told),
-        "budget": storypage.budget(told["budget"]),
-        "report": storypage.report(told),
+        "story": storypage.folded(found),
+        "budget": storypage.budget(found["budget"]),
+        "report": storypage.report(found),
     }
-    return Page("story.html", told["text"], seen, "events", values, tuple(answers))
+    return Page("story.html", found["text"], seen, "events", values, tuple(answers))
 
 
 async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -230,8 +230,8 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
     seen, given = await poller.poll(visit), wanted.query
     ready = given.get("ready", "")
     if not ready:
-        told = await _of_all(seen, visit, "catalogue")
-        choice = {"found": add.found(told), "kinds": add.kinds(told[seen.asked])}
+        catalogues = await _of_all(seen, visit, "catalogue")
+        choice = {"found": add.found(catalogues), "kinds": add.kinds(catalogues[seen.asked])}
         return Page("add-module.html", say("add.title"), seen, values=choice)
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
@@ -275,14 +275,14 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
 
 async def _of_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
     """What each server that answers says at `/v1/WHAT`; this one first. Raises FarmError if this one does not."""
-    told = {seen.asked: (await visit.get(f"/v1/{what}")).data}
+    answers = {seen.asked: (await visit.get(f"/v1/{what}")).data}
 
     async def ask(node: str) -> None:
         with suppress(FarmError):
-            told[node] = (await visit.get(f"{seen.api(node)}/{what}", within_s=_OTHERS_S)).data
+            answers[node] = (await visit.get(f"{seen.api(node)}/{what}", within_s=_OTHERS_S)).data
 
     await asyncio.gather(*(ask(name) for name in seen.others))
-    return told
+    return answers
 
 
 async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -328,9 +328,9 @@ async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     seen = await poller.poll(visit)
     values: dict[str, Any] = {"installed": "", "lines": [], "failure": None}
     try:
-        told = await _of_all(seen, visit, "upgrade")
-        last = max(told.values(), key=lambda one: one.get("of_all_at", ""))  # This page may have begun at another one.
-        values |= {"installed": told[seen.asked]["version"], "lines": last["of_all"].splitlines()[-_LATEST_LINES:]}
+        answers = await _of_all(seen, visit, "upgrade")
+        last = max(answers.values(), key=lambda one: one.get("of_all_at", ""))  # It may have begun at another server.
+        values |= {"installed": answers[seen.asked]["version"], "lines": last["of_all"].splitlines()[-_LATEST_LINES:]}
     except FarmError as error:
         values["failure"] = error
     return Page("upgrade.html", say("upgrade.title"), seen, values=values)

@@ -86,8 +86,8 @@ class Seen:
 
     def module_names(self) -> list[str]:
         """The names of all modules that any node has, also if both servers of a mirror module are silent."""
-        told = {one["name"] for said in self.everybody() for one in said.get("modules", [])}
-        return sorted(told.union(self.status.get("pairs", ())))
+        names = {one["name"] for said in self.everybody() for one in said.get("modules", [])}
+        return sorted(names.union(self.status.get("pairs", ())))
 
     @property
     def farm_modules(self) -> set[str]:
@@ -156,7 +156,7 @@ class Seen:
 
     @property
     def stories(self) -> list[StoryData]:
-        """The newest failovers and switchovers that any node tells of, each once."""
+        """The newest failovers and switchovers that any node reports, each once."""
         return list({one["id"]: one for said in self.everybody() for one in said.get("stories", [])}.values())
 
     @property

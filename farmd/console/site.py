@@ -214,9 +214,11 @@ class Console:
                     forced["accept"] = form["accept"]
                 await visit.command(call.method, call.path, {**call.body, **forced})
         except FarmError as error:
-            loss, told = loss_of(error, pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
+            loss, refusal = loss_of(error, pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
             page = Page("command.html", asked.title, seen)
-            return self._html(page, visit, 409, question=await previewed(visit, seen, asked), failure=told, loss=loss)
+            return self._html(
+                page, visit, 409, question=await previewed(visit, seen, asked), failure=refusal, loss=loss
+            )
         return RedirectResponse("/" if later else asked.back, 303)
 
     async def _invite(self, request: Request) -> Response:
@@ -285,11 +287,13 @@ class Console:
                 form = await form_of(request)
             seen = await self._poller.poll(visit)
             node, body = form.get("node", seen.asked), add.packed(form)
-            told = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
+            review = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
         except FarmError as error:
             return self._failed(error)
-        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "told": told, "failure": None})
-        if form.get("do") != "add" or told["problem"]:
+        page = Page(
+            "add-package.html", say("add.title"), seen, values={"form": form, "review": review, "failure": None}
+        )
+        if form.get("do") != "add" or review["problem"]:
             return self._html(page, visit)
         try:
             await visit.command("POST", f"{seen.api(node)}/configuration", {**body, "confirm_s": _TRY_S})
@@ -351,7 +355,7 @@ class Console:
         # Browsers send lines as mail does.
         text = form.get("text", "").replace("\r\n", "\n")
         shown: dict[str, Any] = {"text": text} if text else {}
-        # What this person saw. Who is told that somebody was faster gets a page with the newest one, and may go on.
+        # What this person saw. Who learns that somebody was faster gets a page with the newest one, and may go on.
         base = {"based_on": int(form["revision"])} if form.get("revision", "").isdecimal() else {}
         try:
             what = form.get("do", "check")
@@ -377,7 +381,7 @@ class Console:
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:
         """What the revisions after `seen` have changed, as lines of `diff -u`."""
         lines: list[str] = []
-        with suppress(FarmError):  # The refusal is told all the same.
+        with suppress(FarmError):  # The refusal is shown all the same.
             for number in range(seen + 1, now + 1):
                 lines += (await visit.get(f"/v1/configuration/revisions/{number}")).data["difference"].splitlines()
         return lines
@@ -429,8 +433,8 @@ class Console:
                 page = await self._make(visit, path, query)
                 html = bytes(self._html(page, visit).body).decode()
                 tab = overview.tab(page.seen, page.title)
-                told = {"title": tab.title.replace("`", ""), "tab": tab.icon, "parts": dict(_LIVE.findall(html))}
-                self._parts[key] = (time.monotonic(), json.dumps(told))
+                update = {"title": tab.title.replace("`", ""), "tab": tab.icon, "parts": dict(_LIVE.findall(html))}
+                self._parts[key] = (time.monotonic(), json.dumps(update))
             return self._parts[key]
 
 

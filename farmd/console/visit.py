@@ -209,8 +209,10 @@ async def with_old_events(seen: Seen, visit: Visit) -> Seen:
 
     async def ask(name: str) -> None:
         with suppress(FarmError):
-            told = await visit.get(f"{seen.api(name)}/events?after=-{_SEARCHED}&limit={_SEARCHED}", within_s=_SEARCH_S)
-            events[name] = told.data["events"]
+            answer = await visit.get(
+                f"{seen.api(name)}/events?after=-{_SEARCHED}&limit={_SEARCHED}", within_s=_SEARCH_S
+            )
+            events[name] = answer.data["events"]
 
     async with asyncio.TaskGroup() as tasks:
         for name in seen.events:

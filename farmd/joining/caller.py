@@ -130,5 +130,5 @@ def unreachable(address: str, error: OSError | http.client.HTTPException) -> Far
 
 
 def only_heard(subject: str, names: Sequence[str]) -> FarmError:
-    """For members whose heartbeats come, but that take no orders."""
+    """For members whose heartbeats come, but that take no commands."""
     return ONLY_HEARTBEATS.error(subject=subject, nodes=names, port=PORT)

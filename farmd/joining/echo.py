@@ -19,21 +19,21 @@ _TRY_S = 0.5
 
 
 @contextlib.contextmanager
-def answering(address: str, port: int, orders_port: int) -> Iterator[None]:
-    """As long as the block lasts, send back every datagram that comes to `address`, and take calls on `orders_port`.
+def answering(address: str, port: int, api_port: int) -> Iterator[None]:
+    """As long as the block lasts, send back every datagram that comes to `address`, and take calls on `api_port`.
 
     Raises KernelError if one of the ports is in use.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as listener, socket.socket(family, socket.SOCK_STREAM) as orders:
-        orders.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        for one, number, kind in ((listener, port, "UDP"), (orders, orders_port, "TCP")):
+    with socket.socket(family, socket.SOCK_DGRAM) as listener, socket.socket(family, socket.SOCK_STREAM) as api:
+        api.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        for one, number, kind in ((listener, port, "UDP"), (api, api_port, "TCP")):
             try:
                 one.bind((address, number))
             except OSError as error:
                 option, cause = kind[0].lower(), reason(error)
                 raise JOIN_PORT_TAKEN.error(protocol=kind, port=number, option=option, cause=cause) from error
-        orders.listen()
+        api.listen()
         listener.settimeout(_TRY_S / 5)
 
         def answer() -> None:
@@ -62,12 +62,12 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
         thread.join()
 
 
-def check(own: str, address: str, port: int, orders_port: int, nonce: bytes) -> None:
-    """Call `orders_port`, then send datagrams from `own` and wait for one to come back. Refused without an answer."""
+def check(own: str, address: str, port: int, api_port: int, nonce: bytes) -> None:
+    """Call `api_port`, then send datagrams from `own` and wait for one to come back. Refused without an answer."""
     try:
-        socket.create_connection((address, orders_port), _TRIES * _TRY_S, (own, 0)).close()
+        socket.create_connection((address, api_port), _TRIES * _TRY_S, (own, 0)).close()
     except OSError as error:
-        raise JOIN_TCP_CLOSED.error(port=orders_port, address=address, own=own, why=reason(error)) from error
+        raise JOIN_TCP_CLOSED.error(port=api_port, address=address, own=own, why=reason(error)) from error
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as caller:
         caller.bind((own, 0))

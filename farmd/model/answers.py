@@ -23,7 +23,7 @@ class ErrorData(TypedDict):
     cause: str
     next_step: str
     accept: NotRequired[str]
-    """If the order is repeated with this word as `accept`, it is carried out, and what `cause` names is lost."""
+    """If the command is repeated with this word as `accept`, it is carried out, and what `cause` names is lost."""
     finding: NotRequired[str]
     """The stable code of this very error, as `ProblemData.code`. `values` are what its sentences are made from."""
     values: NotRequired[dict[str, Any]]
@@ -111,7 +111,7 @@ class MemberData(TypedDict):
 
 
 class RuleData(TypedDict):
-    """A rule of farm.toml. `port` is the first of `ports`, which are told as there: `80`, `8000-8099` or `any`."""
+    """A rule of farm.toml. `port` is the first of `ports`, which are written as there: `80`, `8000-8099` or `any`."""
 
     name: str
     vip: str
@@ -156,7 +156,7 @@ class CheckData(TypedDict):
     resource: str
     state: str
     text: str
-    took_ms: NotRequired[list[float]]  # How long the last good looks took, oldest first.
+    took_ms: NotRequired[list[float]]  # How long the last good probes took, oldest first.
     untried: NotRequired[bool]  # New or changed, and has never passed on this node: farmd does not act on it.
 
 
@@ -305,7 +305,7 @@ class PlanData(TypedDict):
     lease_ms: NotRequired[int]
     """Of the cluster's timing: a failover begins after so long."""
     loses: NotRequired[str]
-    """Mode `mirror`: the other server may have the better data, and would lose them. The order may be a mistake."""
+    """Mode `mirror`: the other server may have the better data, and would lose them. The command may be a mistake."""
 
 
 class ModuleClients(TypedDict):
@@ -389,7 +389,7 @@ class MachineData(TypedDict):
 
 
 class PlannedData(TypedDict):
-    """An order that the answering node will give at its time, for `by`."""
+    """A command that the answering node will give at its time, for `by`."""
 
     id: str
     at: str
@@ -441,7 +441,7 @@ class FarmStatus(TypedDict):
     planned: NotRequired[list[PlannedData]]
     drills: NotRequired[list[DrillData]]
     stories: NotRequired[list[StoryData]]
-    """The newest failovers that this node tells of, without their rows."""
+    """The newest failovers that this node reports, without their rows."""
     sync: NotRequired[list[SyncData]]
     """One entry if the cluster has shared paths."""
 

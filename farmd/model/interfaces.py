@@ -11,7 +11,7 @@ ONE_BUFFER_MTU = 3498
 
 @dataclass(frozen=True, slots=True)
 class InterfaceFacts:
-    """One network interface of this namespace, as netlink tells it.
+    """One network interface of this namespace, as netlink reports it.
 
     `kind` is netlink's link kind ("veth", "bond", "vlan", ...), "" for a physical interface; `driver` the kernel
     driver's name, "" if there is none or it is unknown; `mac` has 6 bytes; `mtu` is in bytes, without the Ethernet

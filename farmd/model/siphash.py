@@ -90,7 +90,7 @@ def client_message(key: bytes, affinity: Affinity, client: Address, extra: int) 
     """
     if affinity is Affinity.CLIENT_NETWORK:
         client = network_of(client)
-    told = extra if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
+    hashed = extra if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
     if isinstance(client, IPv4Address):
-        return client.packed + told.to_bytes(2, "big")
-    return struct.pack("<I", shortened(factors(key), client.packed)) + told.to_bytes(2, "big") + b"\6"
+        return client.packed + hashed.to_bytes(2, "big")
+    return struct.pack("<I", shortened(factors(key), client.packed)) + hashed.to_bytes(2, "big") + b"\6"

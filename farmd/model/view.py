@@ -117,7 +117,7 @@ ABOVE_ALL = 1_000_000
 
 
 def voter_set_of_one(node: NodeId, latest: Ballot) -> VoterSet:
-    """The voter set by which `node` decides alone, on a person's order. It covers all earlier sets of the farm.
+    """The voter set by which `node` decides alone, on a person's command. It covers all earlier sets of the farm.
 
     `latest`: the highest ballot that `node` knows.
     """
@@ -139,7 +139,7 @@ def first_voter_set(everyone: frozenset[NodeId]) -> VoterSet:
 
 @dataclass(frozen=True, slots=True)
 class Departures:
-    """The nodes that have the order to leave, and wait for their connections to end."""
+    """The nodes that have the command to leave, and wait for their connections to end."""
 
     waiting: frozenset[NodeId] = frozenset()
     drained: frozenset[NodeId] = frozenset()

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who may make the next revision, so that no administrator overwrites what another has just changed. Pure.
 
-The server that gets an order asks all servers for their lock, the lowest number first. A majority of the voters must
+The server that gets a command asks all servers for their lock, the lowest number first. A majority of the voters must
 grant it, and no server may refuse. Any two majorities share a server. That server grants one lock at a time, and none
 to a server that lacks the newest revision. The change is made once a majority has taken it while the locks lasted.
 

@@ -39,7 +39,7 @@ class Revision:
     made_at: str
     """UTC, RFC 3339."""
     made_by: str
-    """Who gave the order, and on which server."""
+    """Who gave the command, and on which server."""
     why: str
     files: ClusterFiles
     follows: str = ""
@@ -57,7 +57,7 @@ class Revision:
         return RevisionRank(self.made_at, self.is_undo, hashlib.sha256(text.encode()).hexdigest()[:12])
 
     def next(self, files: ClusterFiles, made_at: str, made_by: str, why: str, confirm_s: int = 0) -> Revision:
-        """The revision that follows this one by a person's order."""
+        """The revision that follows this one by a person's command."""
         return Revision(self.number + 1, made_at, made_by, why, files, self.rank.digest, confirm_s)
 
     def taken_back(self, before: Revision) -> Revision:

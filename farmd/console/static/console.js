@@ -15,17 +15,17 @@ const clock = (time) => new Date(time).toLocaleTimeString([], { hour: "2-digit",
 
 const wordsOf = (part) => part.textContent.replace(/[\d.,:]+/g, "");
 
-const told = new Map(); // Each part as it came last: a chart changes every second, and the other parts seldom.
+const received = new Map(); // Each part as it came last: a chart changes every second, and the other parts seldom.
 
 // Replaces a part of the page if it has changed; not while somebody uses a menu or a field in it.
 function replace(name, html) {
-  if (told.get(name) === html) return;
+  if (received.get(name) === html) return;
   const part = document.querySelector(`[data-live="${name}"]`);
   const holder = document.createElement("template");
   holder.innerHTML = html;
   const fresh = holder.content.firstElementChild;
   if (!part || !fresh || part.querySelector(".menu[open]")) return;
-  told.set(name, html);
+  received.set(name, html);
   if (part.outerHTML === fresh.outerHTML) return;
   const place = [...part.querySelectorAll("a, button")].indexOf(document.activeElement);
   part.replaceWith(fresh);
@@ -66,7 +66,7 @@ function listen() {
   news?.close();
   // The browser connects again by itself when the link breaks.
   news = new EventSource(`/live?at=${encodeURIComponent(location.pathname + location.search)}`);
-  news.onopen = () => told.clear();
+  news.onopen = () => received.clear();
   news.onmessage = hear;
   news.addEventListener("ended", () => location.reload());
   news.addEventListener("ticket", aim);

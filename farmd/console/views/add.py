@@ -23,24 +23,24 @@ _OPTION = re.compile(r"--(service|port|with|directory)( (UNIT|NODE|PATH|\d+/tcp)
 def found(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:
     """What runs on each server, and belongs to no module yet."""
     return [
-        {"name": name, "title": _title(name, told)[0], "unit": unit, "node": node}
-        for node, told in catalogues.items()
-        for name, unit in told.get("here", {}).items()
+        {"name": name, "title": _title(name, catalogue)[0], "unit": unit, "node": node}
+        for node, catalogue in catalogues.items()
+        for name, unit in catalogue.get("here", {}).items()
     ]
 
 
-def kinds(told: CatalogueData) -> list[dict[str, Any]]:
+def kinds(catalogue: CatalogueData) -> list[dict[str, Any]]:
     """The catalogue by what servers do for a module."""
-    modes = told.get("modes", {})
+    modes = catalogue.get("modes", {})
     return [
-        {"mode": mode, "cells": cells, "entries": {one: _title(one, told) for one in modes if modes[one] == mode}}
+        {"mode": mode, "cells": cells, "entries": {one: _title(one, catalogue) for one in modes if modes[one] == mode}}
         for mode, cells in _KINDS.items()
     ]
 
 
-def _title(name: str, told: CatalogueData) -> tuple[str, str]:
+def _title(name: str, catalogue: CatalogueData) -> tuple[str, str]:
     """What it is, and a remark."""
-    title, _, remark = told["modules"][name].partition(": ")
+    title, _, remark = catalogue["modules"][name].partition(": ")
     return (title if title == name else title[:1].upper() + title[1:]), remark
 
 

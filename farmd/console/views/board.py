@@ -107,7 +107,7 @@ def slabs(seen: Seen, service: Service) -> list[Slab]:
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
     copies = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
-    if copies is not None and member["name"] not in (*copies.servers, *copies.told):
+    if copies is not None and member["name"] not in (*copies.servers, *copies.reports):
         return Slab("")
     if member["state"] in GONE:
         if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):

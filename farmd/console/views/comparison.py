@@ -25,17 +25,17 @@ class CopyComparison:
     """From 0 to 1; None: it has ended."""
     names: tuple[tuple[str, str], ...] = ()
     """What differs: a path, and how."""
-    can_mend: bool = False
+    can_repair: bool = False
 
 
 def comparison(copies: CopyPair) -> CopyComparison | None:
     """What the primary says of it; None if nobody has asked for one since the mirror began to run."""
-    told: Mapping[str, Any] = copies.told.get(copies.primary, {})
-    job = told.get("job")
+    report: Mapping[str, Any] = copies.reports.get(copies.primary, {})
+    job = report.get("job")
     if not job or job["what"] != "verify":
         return None
     if job["state"] == "running":
-        work = told.get("resync") or {}
+        work = report.get("resync") or {}
         detail = progress(work) if work.get("share") else ""
         return CopyComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
     result = job["result"]
@@ -50,7 +50,7 @@ def comparison(copies: CopyPair) -> CopyComparison | None:
         return CopyComparison("good", say("compare.equal"), seen)
     differing = count("name", result["differences"])
     if result["repaired"] and result["differences"]:
-        return CopyComparison("good", say("compare.mended", names=differing), seen, names=names[:_SHOWN])
+        return CopyComparison("good", say("compare.repaired", names=differing), seen, names=names[:_SHOWN])
     if not result["differences"]:
         return CopyComparison("warn", say("compare.partly"), seen, names=names[:_SHOWN])
-    return CopyComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_mend=True)
+    return CopyComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_repair=True)

@@ -15,10 +15,10 @@ from farmd.model.answers import MirrorData
 
 @dataclass(frozen=True, slots=True)
 class CopyPair:
-    """Which server has which copy. `told` has what each server that answers says of its own."""
+    """Which server has which copy. `reports` has what each server that answers says of its own."""
 
     name: str
-    told: Mapping[str, Mapping[str, Any]]
+    reports: Mapping[str, Mapping[str, Any]]
     servers: tuple[str, ...]
     """Both servers, as far as they are known."""
     away: tuple[str, ...]
@@ -32,23 +32,23 @@ class CopyPair:
     @property
     def primary(self) -> str:
         """The node where programs use the data; empty if there is none. A replaced primary may still claim the role."""
-        claims = [node for node, copy in self.told.items() if copy["role"] == "primary"]
-        return max(claims, key=lambda node: self.told[node]["serving"], default="")
+        claims = [node for node, copy in self.reports.items() if copy["role"] == "primary"]
+        return max(claims, key=lambda node: self.reports[node]["serving"], default="")
 
     @property
     def second(self) -> str:
         """The server with the other copy."""
-        return next((node for node in self.told if node != self.primary), self.silent)
+        return next((node for node in self.reports if node != self.primary), self.silent)
 
     @property
     def in_sync(self) -> bool:
         """Whether the second copy follows the primary. `ack` says how closely."""
-        return bool(self.primary) and bool(self.told[self.primary]["in_sync"])
+        return bool(self.primary) and bool(self.reports[self.primary]["in_sync"])
 
     @property
     def ack(self) -> str:
         """When a write returns: `strict`, `barrier` or `async`. If the servers differ, the one that promises less."""
-        modes = {copy.get("ack") for copy in self.told.values()}
+        modes = {copy.get("ack") for copy in self.reports.values()}
         return next((mode for mode in ("async", "barrier") if mode in modes), "strict")
 
     @property
@@ -60,48 +60,48 @@ class CopyPair:
     @property
     def differences(self) -> int:
         """Names that a comparison found to differ, and that nobody has made equal since."""
-        told = self.told.get(self.primary, {})
-        job = told.get("job") or {}
+        report = self.reports.get(self.primary, {})
+        job = report.get("job") or {}
         result = job.get("result", {}) if job.get("what") == "verify" and job.get("state") == "done" else {}
         return 0 if result.get("repaired") else int(result.get("differences", 0))
 
     @property
     def is_new(self) -> bool:
         """Nobody has said yet which server's files count."""
-        return len(self.told) > 1 and all(copy.get("generation") == "0" for copy in self.told.values())
+        return len(self.reports) > 1 and all(copy.get("generation") == "0" for copy in self.reports.values())
 
     @property
     def newest_away(self) -> str:
         """The silent server that alone has the newest data; empty if there is none."""
-        roles = {copy["role"] for copy in self.told.values()}
-        is_old = not any(copy.get("consistent", True) for copy in self.told.values())
-        return self.silent if self.told and is_old and not roles & {"primary", "secondary"} else ""
+        roles = {copy["role"] for copy in self.reports.values()}
+        is_old = not any(copy.get("consistent", True) for copy in self.reports.values())
+        return self.silent if self.reports and is_old and not roles & {"primary", "secondary"} else ""
 
     @property
     def holder(self) -> str:
         """The server that is known to have the newest data; empty if none is. A consistent copy may be stale."""
-        if any(copy.get("split") for copy in self.told.values()):
+        if any(copy.get("split") for copy in self.reports.values()):
             return ""
-        serving = [node for node, copy in self.told.items() if copy["role"] == "primary" and copy["serving"]]
-        newest = serving or [node for node, copy in self.told.items() if copy.get("newer") == "this"]
+        serving = [node for node, copy in self.reports.items() if copy["role"] == "primary" and copy["serving"]]
+        newest = serving or [node for node, copy in self.reports.items() if copy.get("newer") == "this"]
         return newest[0] if len(newest) == 1 else ""
 
     @property
     def speaker(self) -> str:
         """The server whose word about the mirror counts most; empty if neither answers."""
-        return self.holder or self.primary or next(iter(self.told), "")
+        return self.holder or self.primary or next(iter(self.reports), "")
 
     @property
     def catches_up(self) -> bool:
         """Whether one copy gets what it lacks from the other one."""
-        return any(copy["role"] == "target" for copy in self.told.values())
+        return any(copy["role"] == "target" for copy in self.reports.values())
 
     @property
     def resync(self) -> Mapping[str, Any] | None:
         """How the other copy catches up, if it does. Copies that are only compared say the same of themselves."""
         if self.in_sync:
             return None
-        found = (copy.get("resync") for copy in self.told.values())
+        found = (copy.get("resync") for copy in self.reports.values())
         return next((one for one in found if one and "share" in one), None)
 
     @property
@@ -111,7 +111,7 @@ class CopyPair:
             return progress(resync)
         if self.silent:
             return say("data.silent", node=self.silent)
-        return self.speaker and with_node_name(self.speaker, str(self.told[self.speaker]["why"]))
+        return self.speaker and with_node_name(self.speaker, str(self.reports[self.speaker]["why"]))
 
 
 def progress(resync: Mapping[str, Any]) -> str:
@@ -130,18 +130,18 @@ def mirrors(seen: Seen, name: str) -> Iterator[tuple[str, MirrorData]]:
 
 def pair(seen: Seen, name: str) -> CopyPair | None:
     """The mirror `name`; None if nobody speaks of one."""
-    told = {node: cast(Mapping[str, Any], copy) for node, copy in mirrors(seen, name)}
+    reports = {node: cast(Mapping[str, Any], copy) for node, copy in mirrors(seen, name)}
     servers = seen.status.get("pairs", {}).get(name)
     if servers is None:  # Only the two servers of a mirror without a module know each other.
-        peers = (str(copy.get("peer", {}).get("address", "")) for copy in told.values())
+        peers = (str(copy.get("peer", {}).get("address", "")) for copy in reports.values())
         places = {peer.rpartition(":")[0].strip("[]") for peer in peers}
-        servers = [one["name"] for one in seen.nodes if one["name"] in told or one.get("address") in places]
+        servers = [one["name"] for one in seen.nodes if one["name"] in reports or one.get("address") in places]
     away = (one["name"] for one in seen.nodes if one["state"] in GONE and one["name"] in servers)
-    return CopyPair(name, told, tuple(servers), tuple(away)) if servers else None
+    return CopyPair(name, reports, tuple(servers), tuple(away)) if servers else None
 
 
 def pairs(seen: Seen) -> list[CopyPair]:
     """All mirrors of the cluster, by name."""
-    told = {one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}
-    names = sorted(told.union(seen.status.get("pairs", ())))
+    reported = {one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}
+    names = sorted(reported.union(seen.status.get("pairs", ())))
     return [found for name in names if (found := pair(seen, name)) is not None]

@@ -27,11 +27,11 @@ class EditorMistake:
 
 def mistakes(error: FarmError, text: str, module: str = "") -> list[EditorMistake]:
     """What `error` says of `text`, which is farm.toml or the module.toml of `module`."""
-    told = [(error.subject, error.cause, error.next_step)]
+    problems = [(error.subject, error.cause, error.next_step)]
     if isinstance(error, ConfigError):
-        told = [(one.place, one.cause, one.next_step) for one in error.problems]
+        problems = [(one.place, one.cause, one.next_step) for one in error.problems]
     lines, found = text.split("\n"), []
-    for subject, cause, next_step in told:
+    for subject, cause, next_step in problems:
         place = _PLACE.fullmatch(subject)
         if place and _is_edited(PurePath(place[1]), module) and 0 < (line := int(place[2])) <= len(lines):
             found.append(EditorMistake(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))

@@ -15,7 +15,7 @@ from farmd.console.views import story as storypage
 from farmd.model.answers import EventData
 
 _SAME_S = 3.0
-"""If two nodes tell the same within this time, it is one thing that happened."""
+"""If two nodes report the same within this time, it is one thing that happened."""
 _MEASURED = re.compile(r"(?<![\d.])\d+\.\d+(?![\d.])")
 """Each node measures for itself."""
 _ROUTINE = (
@@ -50,7 +50,7 @@ _ROUTINE = (
     "view.started",
     "weight.changed",
 )
-"""The beginnings of kinds that are steps of something: a command, a change or a story tells the whole of it."""
+"""The beginnings of kinds that are steps of something: a command, a change or a story has the whole of it."""
 _BAD = ("failed", "lost", "stalled", "trouble", "silent", "rejected", "not-kept")
 _GOOD = ("joined", "regained", "back", "mended", "heard", "ready")
 
@@ -79,7 +79,7 @@ KINDS: Mapping[str, Callable[[EventLine], bool]] = {
 def latest(seen: Seen, limit: int) -> list[EventLine]:
     """The last ones that change something for people."""
     events = {
-        node: [event for event in told if not event["type"].startswith(_ROUTINE)] for node, told in seen.events.items()
+        node: [event for event in log if not event["type"].startswith(_ROUTINE)] for node, log in seen.events.items()
     }
     return lines(replace(seen, events=events), limit=limit)
 
@@ -111,7 +111,7 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
 
 
 def _what(event: EventData) -> str:
-    """What an event tells, without what its node has measured. Only the text says that of an event without a code."""
+    """What an event reports, without what its node has measured. Only the text says that of an event without a code."""
     if "code" not in (data := event["data"]):
         return _MEASURED.sub("", event["text"])
     values = data.get("values", {})

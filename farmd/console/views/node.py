@@ -69,7 +69,7 @@ def _is_needed(seen: Seen, member: MemberData) -> bool:
 
 def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
     if _is_needed(seen, member):
-        return Statement("copies1", "warn", say("nodepage.if_fails_dark"), no_spare_vote(seen))
+        return Statement("copies1", "warn", say("nodepage.if_fails_unserved"), no_spare_vote(seen))
     if member["role"] == Role.WITNESS:
         return Statement("copies2", "good", say("nodepage.if_fails_witness"))
     others = [one["name"] for one in seen.living if one != member and one["state"] == MemberState.UP]
@@ -144,13 +144,13 @@ def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
     said = seen.of(member["name"])
     found = [(say("nodepage.number"), str(member["number"]))]
     found += [(say("nodepage.address"), member["address"])] if "address" in member else []
-    for told in [] if said is None else said.get("machine", ()):
+    for machine in [] if said is None else said.get("machine", ()):
         found += [
-            (say("nodepage.up"), moment(told["up_since"], seen.at)),
-            (say("nodepage.load"), say("nodepage.load_of", load=f"{told['load']:.1f}", cores=told["cores"])),
-            (say("nodepage.memory"), _used(told["memory_used_bytes"], told["memory_bytes"])),
-            (say("nodepage.disk"), _used(told["disk_used_share"] * told["disk_bytes"], told["disk_bytes"])),
-            (say("nodepage.version"), say("nodepage.versions", farmd=told["version"], kernel=told["kernel"])),
+            (say("nodepage.up"), moment(machine["up_since"], seen.at)),
+            (say("nodepage.load"), say("nodepage.load_of", load=f"{machine['load']:.1f}", cores=machine["cores"])),
+            (say("nodepage.memory"), _used(machine["memory_used_bytes"], machine["memory_bytes"])),
+            (say("nodepage.disk"), _used(machine["disk_used_share"] * machine["disk_bytes"], machine["disk_bytes"])),
+            (say("nodepage.version"), say("nodepage.versions", farmd=machine["version"], kernel=machine["kernel"])),
         ]
     if said is None or member["role"] == Role.WITNESS:
         return found

@@ -18,12 +18,12 @@ from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import MemberState, Role
 
 _CLICKS = {
-    "resume": ("order.resume", "/order/resume?modules={module}&node={node}"),
-    "start": ("order.start", "/order/start?modules={module}&node={node}"),
-    "ready": ("order.ready", "/order/ready?node={node}"),
-    "alone": ("order.alone", "/order/alone?node={node}"),
+    "resume": ("command.resume", "/order/resume?modules={module}&node={node}"),
+    "start": ("command.start", "/order/start?modules={module}&node={node}"),
+    "ready": ("command.ready", "/order/ready?node={node}"),
+    "alone": ("command.alone", "/order/alone?node={node}"),
     "confirm": ("config.keep_it", "/configuration"),
-    "third-vote": ("order.third", "/order/third-vote"),
+    "third-vote": ("command.third", "/order/third-vote"),
 }
 """What the commands in problems are in the console: a label and a page."""
 
@@ -82,14 +82,16 @@ def _who_serves(seen: Seen) -> Statement:
 def without_quorum(seen: Seen) -> Statement:
     """The server that was asked may not serve."""
     present, whole, needed = seen.votes
-    detail = say("overview.dark_detail", present=present, all=whole, needed=needed)
-    return Statement("down", "bad", say("overview.dark", node=seen.asked), detail, runbook="no-quorum")
+    detail = say("overview.no_quorum_detail", present=present, all=whole, needed=needed)
+    return Statement("down", "bad", say("overview.no_quorum", node=seen.asked), detail, runbook="no-quorum")
 
 
 def _is_served(seen: Seen, service: Service) -> bool:
     """Whether a server has clients of it. One that starts has none yet, and may start for minutes."""
     if service.kind is ServiceKind.MIRROR and (copies := pair(seen, service.name)) is not None:
-        return any(copy["serving"] for node, copy in copies.told.items() if node == copies.primary or not copies.away)
+        return any(
+            copy["serving"] for node, copy in copies.reports.items() if node == copies.primary or not copies.away
+        )
     return any(cell.state == "serves" or cell.is_draining for cell in slabs(seen, service))
 
 
@@ -115,7 +117,7 @@ def _is_data_safe(seen: Seen) -> Statement:
 def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
     """What speaks against the data of a mirror, besides that a second copy is missing; None if nothing does."""
     name = copies.name
-    if not copies.told:
+    if not copies.reports:
         detail = say("data.no_answer_detail", nodes=some(copies.servers))
         return Statement("down", "bad", say("data.no_answer", name=name), detail)
     if newest := copies.newest_away:
@@ -125,7 +127,7 @@ def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
         if copies.silent:
             detail = say("data.maybe_away_detail", name=name, node=copies.speaker)
             return Statement("copies1", "bad", say("data.maybe_away", node=copies.silent), detail)
-        if all(copy.get("newer") == "neither" for copy in copies.told.values()) and not copies.primary:
+        if all(copy.get("newer") == "neither" for copy in copies.reports.values()) and not copies.primary:
             return Statement("copies2", "warn", say("data.unused", name=name), say("data.unused_detail"))
         return Statement("copies1", "warn", say("data.unknown", name=name), ended(seen.sentence(copies.why)))
     if not copies.in_sync:
@@ -133,10 +135,10 @@ def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
     if copies.differences:
         detail = say("data.differ_detail", names=count("name", copies.differences), node=copies.primary)
         return Statement("copies1", "warn", say("data.differ", name=name), detail)
-    for node, copy in copies.told.items():
+    for node, copy in copies.reports.items():
         if copy.get("has_disk_trouble"):
             detail = seen.sentence(with_node_name(node, copy["trouble"]))
-            return Statement("copies1", "warn", say("data.trouble", name=name), ended(detail))
+            return Statement("copies1", "warn", say("data.disk_fails", name=name), ended(detail))
     return None
 
 
@@ -235,7 +237,7 @@ def to_repair(seen: Seen, node: str, problem: ProblemData, here: str = "") -> St
 def _how(problem: ProblemData) -> str:
     """What to do besides pressing the button, which is there instead of a command of farmctl."""
     if problem.get("order") in _CLICKS:
-        return say(f"mend.{problem['order']}")
+        return say(f"remedy.{problem['order']}")
     return "" if problem.get("order") == "look" else ended(problem["next_step"])
 
 
@@ -277,8 +279,8 @@ def board(seen: Seen) -> dict[str, object]:
 
 def planned(seen: Seen) -> list[dict[str, Any]]:
     """Commands for later, the next one first, with the server that gives each."""
-    told = ((node, said) for node in seen.events if (said := seen.of(node)) is not None)
-    commands = [{**one, "node": node} for node, said in told for one in said.get("planned", ())]
+    statuses = ((node, said) for node in seen.events if (said := seen.of(node)) is not None)
+    commands = [{**one, "node": node} for node, said in statuses for one in said.get("planned", ())]
     return sorted(commands, key=lambda one: one["at"])
 
 

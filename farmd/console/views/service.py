@@ -110,7 +110,7 @@ def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
 def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
     """The two copies side by side, the one that serves first, and the link between them."""
     cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
-    names = sorted({*copies.told, *copies.away}, key=lambda name: (name != copies.primary, name))
+    names = sorted({*copies.reports, *copies.away}, key=lambda name: (name != copies.primary, name))
     resync, other = copies.resync, next((name for name in names if name != copies.primary), "")
     if copies.in_sync:
         state = "data.not_the_same" if copies.differences else "data.in_sync" if copies.ack == "strict" else ""
@@ -118,7 +118,7 @@ def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
     elif resync is not None:
         link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress(resync)}
     else:
-        is_met = any(copy.get("peer", {}).get("connected") for copy in copies.told.values())
+        is_met = any(copy.get("peer", {}).get("connected") for copy in copies.reports.values())
         key = "data.no_data_yet" if copies.is_new else "data.not_equal" if is_met else "data.no_contact"
         link = {"state": "cut", "top": say(key), "bottom": ""}
     share = round(100 * resync["share"]) if resync else 0
@@ -127,17 +127,17 @@ def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
 
 def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str, str]]:
     """What those want to know who look after the data."""
-    if not copies.told:
+    if not copies.reports:
         return []
-    told = copies.told[copies.speaker]
-    paths = [one["path"] for one in told.get("directories", ())] or [told["directory"]]
+    report = copies.reports[copies.speaker]
+    paths = [one["path"] for one in report.get("directories", ())] or [report["directory"]]
     found = [(say("data.folder"), ", ".join(paths))]
-    if "ack" in told:
-        found.append((say("data.returns"), say(f"data.ack_{told['ack']}")))
-    states = [(node, seen.module(service.name, node), copy) for node, copy in copies.told.items()]
+    if "ack" in report:
+        found.append((say("data.returns"), say(f"data.ack_{report['ack']}")))
+    states = [(node, seen.module(service.name, node), copy) for node, copy in copies.reports.items()]
     said = (f"{node} {copy['role'] if module is None else module['state']}" for node, module, copy in states)
     found.append((say("data.states"), ", ".join(said)))
-    return [*found, (say("data.generation"), told["generation"])] if "generation" in told else found
+    return [*found, (say("data.generation"), report["generation"])] if "generation" in report else found
 
 
 def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
@@ -172,30 +172,30 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
     """Labels and the commands' names."""
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
-            yield say("order.swap"), "swap"
+            yield say("command.swap"), "swap"
         elif role is AccessRole.ADMIN and (copies := pair(seen, service.name)) is not None and not copies.primary:
             what = "first" if copies.is_new else "prim"
-            yield say(f"order.{what}"), what
+            yield say(f"command.{what}"), what
     elif (module := seen.module(service.name, node)) is not None:
         if module["wanted"]:
             if module["state"] == "PRIM":
-                yield say("order.swap"), "swap"
+                yield say("command.swap"), "swap"
             if module["mode"] == "mirror" and module["state"] == "WAIT" and role is AccessRole.ADMIN:
                 what = "first" if (copies := pair(seen, service.name)) is not None and copies.is_new else "prim"
-                yield say(f"order.{what}"), what
-            yield say("order.restart"), "restart"
-            yield say("order.stop"), "stop"
+                yield say(f"command.{what}"), what
+            yield say("command.restart"), "restart"
+            yield say("command.stop"), "stop"
         else:
-            yield say("order.start"), "start"
+            yield say("command.start"), "start"
 
 
 def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
     """The commands that are seldom needed, each with its way back."""
     if (module := seen.module(service.name, node)) is not None and "paused" in module:
         what = "resume" if module["paused"] else "pause"
-        yield say(f"order.{what}"), what
+        yield say(f"command.{what}"), what
         what = "boot-auto" if module["at_boot"] == "off" else "boot-off"
-        yield say(f"order.{what}"), what
+        yield say(f"command.{what}"), what
 
 
 def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:

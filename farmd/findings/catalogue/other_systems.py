@@ -4,7 +4,7 @@
 from farmd.base.errors import BadRequest, FarmError, NotPermitted, PeerError
 from farmd.findings.finding import refusal
 
-NAME_NOT_TOLD = refusal(
+NAME_CLAIM_MISSING = refusal(
     "openid-name-missing",
     "login",
     "the provider tells no {claim}, neither in the ID token nor at UserInfo",
@@ -12,11 +12,11 @@ NAME_NOT_TOLD = refusal(
     runbook="console",
     raises=NotPermitted,
 )
-EMAIL_NOT_VERIFIED = NAME_NOT_TOLD.variant(
+EMAIL_NOT_VERIFIED = NAME_CLAIM_MISSING.variant(
     text="the provider does not vouch for {name}",
     remedy="Let it send email_verified (Entra ID: xms_edov), or use another `claim` in {file}",
 )
-USERINFO_OF_ANOTHER = NAME_NOT_TOLD.variant(
+USERINFO_OF_ANOTHER = NAME_CLAIM_MISSING.variant(
     text="the provider's UserInfo is about another person than its ID token", remedy="Sign in again"
 )
 ACCOUNT_OF_ANOTHER = refusal(

@@ -109,7 +109,7 @@ class Site:
         people = Users(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new
         company = OpenIdRoutes(folder, folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
-        self.orders: list[dict[str, Any]] = []
+        self.commands: list[dict[str, Any]] = []
         """What was asked of the paths below."""
         revision = {
             "number": 7,
@@ -154,7 +154,7 @@ class Site:
         return {"revision": 7, "text": "this is what would change", "difference": "-# ours\n+# yours", "later": []}
 
     async def _take(self, request: Request) -> dict[str, Any]:
-        self.orders.append(await request.json())
+        self.commands.append(await request.json())
         return {"revision": 8, "text": "revision 8 is on all nodes", "difference": "", "later": []}
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:

@@ -237,11 +237,15 @@ class Stage(Site):
         paths = (
             ApiRoute("/v1/nodes/{node}/status", "FarmStatus", self._of_node),
             ApiRoute("/v1/nodes/{node}/events", "EventList", self._no_events),
-            ApiRoute("/v1/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._order, "POST", AccessRole.CONTROL),
-            ApiRoute("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._order, "POST"),
-            ApiRoute("/v1/members/{member}/remove", "Operation", self._order, "POST"),
+            ApiRoute("/v1/modules/{module}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL),
+            ApiRoute(
+                "/v1/nodes/{node}/modules/{module}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL
+            ),
+            ApiRoute(
+                "/v1/nodes/{node}/members/{member}/{verb}", "Operation", self._command, "POST", AccessRole.CONTROL
+            ),
+            ApiRoute("/v1/nodes/{node}/mirrors/{mirror}/{verb}", "Operation", self._command, "POST"),
+            ApiRoute("/v1/members/{member}/remove", "Operation", self._command, "POST"),
             ApiRoute("/v1/nodes/{node}/modules/{module}/output", "ModuleOutput", self._output),
             ApiRoute("/v1/stories/{id}", "Story", self._story),
             ApiRoute("/v1/upgrade", "Upgrade", self._upgrade),
@@ -260,10 +264,10 @@ class Stage(Site):
         self.farm.current = self.cluster.said[self.farm.name]
         self.farm.log.append("module.ready", "website is ready", {})
 
-    async def _order(self, request: Request) -> Operation:
+    async def _command(self, request: Request) -> Operation:
         """An old copy serves only if somebody accepts the loss."""
         place, body = {"node": self.farm.name, **request.path_params}, await request.json()
-        self.orders.append({**place, **body})
+        self.commands.append({**place, **body})
         if place.get("verb") == "prim" and body.get("accept") != self.loss:
             cause = f"this replica is {self.loss}. Whatever was acknowledged since 03:12 would be lost"
             step = "Start node2 instead, and promote it. Only if it is lost for good, promote this node"
@@ -280,7 +284,7 @@ class Stage(Site):
     async def _plan(self, request: Request) -> PlanData:
         """As farmd's own; its refusals speak of farmctl's options."""
         body = await request.json()
-        self.orders.append({**request.path_params, **body})
+        self.commands.append({**request.path_params, **body})
         if not body["directories"]:
             raise BadRequest("mariadb", "it does not say where its data are", "Add --directory PATH")
         text = f'mode = "mirror"\nnodes = ["node3", "{body["with"]}"]\ndirectories = ["{body["directories"]}"]\n'

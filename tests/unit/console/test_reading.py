@@ -159,7 +159,7 @@ def test_only_an_admin_adds_a_vip_and_a_refused_form_keeps_its_text(tmp_path):
         await site.sign_in("admin")
         status, page = await site.browse("POST", "/add/vip", vip="192.0.2.77", ports="http")
         assert (status, 'value="192.0.2.77"' in page, '"http" is not a port' in unescape(page)) == (409, True, True)
-        assert site.orders == []
+        assert site.commands == []
 
     asyncio.run(story())
 

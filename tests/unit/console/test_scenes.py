@@ -220,14 +220,14 @@ def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path:
         assert (await site.browse("POST", removal))[0] == 409
         assert "has to be stopped before it is removed" in words((await site.browse("GET", stop))[1])
         assert await site.browse("POST", stop) == (303, "/modules/shopdb")
-        assert [(one["node"], one["verb"]) for one in site.orders] == [("node2", "stop"), ("node1", "stop")]
+        assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "stop"), ("node1", "stop")]
 
         for node in ("node1", "node2"):
             site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
         site.forget()
         assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
         assert await site.browse("POST", removal) == (303, "/")
-        assert site.orders[-1] == {"module": "shopdb"}
+        assert site.commands[-1] == {"module": "shopdb"}
 
     asyncio.run(story())
 
@@ -283,7 +283,7 @@ def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: 
         assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
         assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
         assert await site.browse("POST", order, accept=loss) == (303, "/modules/shopdb")
-        assert [one.get("accept") for one in site.orders] == [None, loss]
+        assert [one.get("accept") for one in site.commands] == [None, loss]
 
     asyncio.run(story())
 
@@ -304,11 +304,11 @@ def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tm
         page = words(page_of_plan)
         assert 'nodes = ["node3", "node4"] directories = ["/srv/sql"]' in unescape(page)
         assert "clients wait about 1.8 s" in page
-        assert {one["node"] for one in site.orders} == {"node3"}
+        assert {one["node"] for one in site.commands} == {"node3"}
 
         fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page_of_plan))
         assert await site.browse("POST", "/add/module", text="x", **fields) == (303, "/configuration")
-        said = {name: site.orders[-1][name] for name in ("module", "data_of", "data_on")}
+        said = {name: site.commands[-1][name] for name in ("module", "data_of", "data_on")}
         assert said == {"module": "mariadb", "data_of": "mariadb", "data_on": "node3"}
 
     asyncio.run(story())
@@ -326,7 +326,7 @@ def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_pat
             assert order in page
             assert (await site.browse("GET", order))[0] == 200
             assert await site.browse("POST", order) == (303, "/modules/website")
-        assert [(one["node"], one["verb"]) for one in site.orders] == [("node2", "pause"), ("node2", "boot-off")]
+        assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "pause"), ("node2", "boot-off")]
 
         site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
         site.forget()
@@ -360,7 +360,7 @@ def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
         order = "/order/first?modules=shopdb&node=node2"
         assert order in page
         await site.browse("POST", order)
-        assert site.orders == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
+        assert site.commands == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
 
     asyncio.run(story())
 
@@ -373,7 +373,7 @@ def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(
         page = words((await site.browse("GET", order))[1])
         assert "shopdb moves to node1. Its clients wait for a moment." in page
         assert await site.browse("POST", order) == (303, "/nodes/node2")
-        assert site.orders == [{"node": "node2", "member": "node2", "verb": "drain"}]
+        assert site.commands == [{"node": "node2", "member": "node2", "verb": "drain"}]
 
     asyncio.run(story())
 
@@ -405,7 +405,7 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
 
 
 @pytest.mark.parametrize(
-    ("told", "said", "can_mend"),
+    ("told", "said", "can_repair"),
     [
         ({"job": None}, None, False),
         (
@@ -430,7 +430,7 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
     ],
 )
 def test_both_copies_are_compared_and_made_equal(
-    tmp_path: Path, told: dict[str, Any], said: str | None, can_mend: bool
+    tmp_path: Path, told: dict[str, Any], said: str | None, can_repair: bool
 ) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "calm")
@@ -440,15 +440,15 @@ def test_both_copies_are_compared_and_made_equal(
         assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
         await site.sign_in("admin")
         page = (await site.browse("GET", "/modules/shopdb"))[1]
-        data = "The two replicas of shopdb are not the same" if can_mend else "The data is safe on two nodes"
+        data = "The two replicas of shopdb are not the same" if can_repair else "The data is safe on two nodes"
         assert answers(page) == ["node2 serves", data, "Nothing to do"]
         assert (said or "node2 serves") in words(page)
         assert ("Comparison of both replicas" in words(page)) is (said is not None)
-        assert ("/order/mend?modules=shopdb" in page) is can_mend
+        assert ("/order/mend?modules=shopdb" in page) is can_repair
         for what in ("compare", "mend"):
             assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
         order = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
-        assert site.orders == [order | {"repair": False}, order | {"repair": True}]
+        assert site.commands == [order | {"repair": False}, order | {"repair": True}]
 
     asyncio.run(story())
 
@@ -474,7 +474,7 @@ def test_a_server_is_removed_for_its_price(
         assert order in (await site.browse("GET", f"/nodes/{node}"))[1]
         assert said in words((await site.browse("GET", order))[1])
         assert await site.browse("POST", order) == (303, f"/nodes/{site.farm.name}/errands/removal")
-        assert site.orders == [{"node": site.farm.name, "member": node, **how}]
+        assert site.commands == [{"node": site.farm.name, "member": node, **how}]
         itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
         assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)
 

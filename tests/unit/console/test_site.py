@@ -283,7 +283,7 @@ def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> 
         assert (status, 'Line 2, column 1 : prot = 1 "prot" is unknown' in unescape(words(page))) == (409, True)
         status, page = await site.browse("POST", "/configuration", do="check", text="# yours\r\n")
         assert (status, "+ # yours" in words(page)) == (200, True)
-        assert site.orders == []
+        assert site.commands == []
         assert await site.browse("POST", "/configuration", do="try", text="# yours\r\n") == (303, "/configuration")
         assert await site.browse("POST", "/configuration", do="confirm") == (303, "/configuration")
 
@@ -294,7 +294,7 @@ def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> 
 
     run(story)
     module = {"module": "shop", "module_toml": "# mine", "confirm_s": 120}
-    assert site.orders == [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
+    assert site.commands == [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
 
 
 def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
