@@ -440,9 +440,8 @@ class Console:
 
 def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
     """The editor's values for what farmd has `said` of a change."""
-    changes, *prices = said["difference"].split("\n\n")
-    prices = [price.partition("\n")[0] for price in prices]  # What follows is for farmctl.
-    return {"said": said["text"], "difference": changes.splitlines(), "prices": prices}
+    diff = said.get("diff", said["difference"])  # Before 0.5.0 the warnings were only a part of `difference`.
+    return {"said": said["text"], "difference": diff.splitlines(), "prices": said.get("warnings", [])}
 
 
 def _to_login(request: Request) -> Response:

@@ -13,9 +13,10 @@ from pathlib import Path
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
-from farmd.base.envelope import envelope
+from farmd.base.envelope import envelope, error_data
 from farmd.base.net.http_client import HttpAnswer, StreamPair, exchange
-from farmd.model.answers import ErrorData
+from farmd.findings.catalogue.console import OWN_FARMD_SILENT, OWN_FARMD_TIMED_OUT
+from farmd.findings.finding import FindingKind
 
 _MOST_BYTES = 1 << 20
 _BODY_S = 10.0
@@ -26,10 +27,9 @@ _HEADERS = ("authorization", "content-type", "farmd-within")
 """The only headers that farmd gets."""
 
 
-def _silent(status: int, code: str, cause: str) -> HttpAnswer:
+def _silent(status: int, kind: FindingKind, **values: object) -> HttpAnswer:
     node = os.uname().nodename
-    step = f"Run `systemctl status farmd` on {node}"
-    data = ErrorData(code=code, subject=f"farmd on {node}", cause=cause, next_step=step)
+    data = error_data(kind.error(me=node, **values))
     return HttpAnswer(status, json.dumps(envelope("Error", data, node=node)).encode())
 
 
@@ -45,9 +45,9 @@ class Farmd:
             async with asyncio.timeout(_ANSWER_S):
                 return await exchange(await self._connect(), method, target, headers, body)
         except TimeoutError:
-            return _silent(504, "timed-out", f"it did not answer within {_ANSWER_S:g} s")
+            return _silent(504, OWN_FARMD_TIMED_OUT, within_s=_ANSWER_S)
         except OSError:
-            return _silent(503, "unreachable", "it does not answer")
+            return _silent(503, OWN_FARMD_SILENT)
 
     async def _connect(self) -> StreamPair:
         """Connect to farmd, waiting for it if it restarts, as it does for each new configuration. Raises OSError."""

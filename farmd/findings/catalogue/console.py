@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the console itself refuses: addresses of pages, forms and files. Most are variants of the API's errors."""
+"""What farm-web and its console refuse themselves: addresses of pages, forms and files."""
 
 from farmd.base.errors import BadRequest, NotFound, NotPermitted
 from farmd.findings.catalogue.admin import NO_SESSION
@@ -10,11 +10,17 @@ from farmd.findings.catalogue.api import (
     VALUE_MISSING,
     WRONG_TYPE,
 )
+from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE, NO_SUCH_MODULE_COMMAND
 from farmd.findings.catalogue.operations import MODULE_EXISTS
 from farmd.findings.finding import refusal
 
 _BACK = "Go back to the overview"
+
+OWN_FARMD_SILENT = NO_SOCKET.variant(
+    about="farmd on {me}", text="it does not answer", remedy="Run `systemctl status farmd` on {me}"
+)
+OWN_FARMD_TIMED_OUT = FARMD_TIMED_OUT.variant(about=OWN_FARMD_SILENT.about, remedy=OWN_FARMD_SILENT.remedy)
 
 NO_SUCH_PAGE = refusal("no-such-page", "{path}", "There is no such page", _BACK, raises=NotFound)
 NO_PAGE_OF_SERVICE = NO_SUCH_PAGE.variant(about="{name}", text="the cluster has nothing of this name")
