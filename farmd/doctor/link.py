@@ -118,7 +118,7 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
         return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
         return ok("attach-mode", f"{facts.name}: {behind}, because a veth in native mode loses the clients' packets")
-    if (why_not := facts.interface.native_obstacle) and native:
+    if (why_not := facts.interface.native_flaw) and native:
         return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
     if not native and (why_not := facts.interface.against_native):
         return ok("attach-mode", f"{facts.name}: {behind}, because {why_not}")

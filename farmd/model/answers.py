@@ -290,6 +290,7 @@ class CatalogueData(TypedDict):
     """kind ModuleCatalogue: ready modules by name, with what they are for."""
 
     modules: dict[str, str]
+    """Each template's `title`, which has the form `WHAT` or `WHAT: REMARK`."""
     modes: NotRequired[dict[str, str]]
     here: NotRequired[dict[str, str]]
     """The systemd unit of each such application that runs on the answering node and belongs to no module yet."""

@@ -29,7 +29,7 @@ class AccessRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who gives an order: the name for the event log, and the role."""
+    """Who gives a command: the name for the event log, and the role."""
 
     name: str
     role: AccessRole

@@ -32,7 +32,7 @@ class InterfaceFacts:
         return self.mtu > ONE_BUFFER_MTU
 
     @property
-    def native_obstacle(self) -> str:
+    def native_flaw(self) -> str:
         """Why the filter would not work in this card's driver, although the driver takes it; "" if it would."""
         if self.driver == "hv_netvsc":
             return "hv_netvsc hands native XDP on to its virtual function, of which the filter knows nothing"
@@ -45,4 +45,4 @@ class InterfaceFacts:
         """The same, or why native XDP would slow down all that the card receives."""
         if self.driver == "virtio_net":
             return "virtio_net switches its receive offloads off for native XDP"
-        return self.native_obstacle
+        return self.native_flaw

@@ -181,7 +181,7 @@ class View:
         return self.ballot.counter
 
     @property
-    def drained_by_order(self) -> frozenset[NodeId]:
+    def drained_by_command(self) -> frozenset[NodeId]:
         """The nodes that a person has drained. They stay drained until a person ends that."""
         return self.drained - self.departures.drained
 

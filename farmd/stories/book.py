@@ -36,7 +36,7 @@ SWAP = "module.swap_requested"
 _TRIAL = "module.trial_requested"
 STANDBY = "module.standby"
 """This event belongs to no story: stories take each node that has events of a module for a node that ran it."""
-TROUBLES = (
+FAILURES = (
     TAKEOVER,
     "module.hands_over",
     "module.restart",
@@ -148,8 +148,8 @@ class StoryBook:
                 draft.last_ms = max(draft.last_ms, moment.at_ms + moment.late_ms)
                 is_met = moment.kind.startswith(draft.awaits) or (draft.kind, moment.kind) == _IN_VAIN
                 draft.awaits = _awaited(draft, moment) or ("" if is_met else draft.awaits)
-                draft.ordered = draft.ordered and not (moment.kind in TROUBLES and moment.kind.startswith("module."))
-        if moment.kind not in TROUBLES and not is_command and not leaves:
+                draft.ordered = draft.ordered and not (moment.kind in FAILURES and moment.kind.startswith("module."))
+        if moment.kind not in FAILURES and not is_command and not leaves:
             return
         if module and moment.kind == "service.silent":
             return  # The module says itself why it does not serve; it may just be starting.

@@ -97,7 +97,7 @@ def _is_configured(state: State, ask: Ask) -> bool:
 
 def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> ViewIntent:
     """Apply `asks` to `view` in order. `answered`: the last request of each node that `view` has carried out."""
-    drained, waiting = set(view.drained_by_order), set(view.departures.waiting)
+    drained, waiting = set(view.drained_by_command), set(view.departures.waiting)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
     last = _by_node(answered)

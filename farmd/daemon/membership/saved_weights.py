@@ -60,4 +60,4 @@ class SavedWeights(Controller):
             weights_table(self._config.weights[group.index]) if group.name in self._config.single else said
             for group, said in zip(self._config.groups, view.weights, strict=True)
         )
-        return Orders(view.drained_by_order, tuple(weights))
+        return Orders(view.drained_by_command, tuple(weights))

@@ -30,7 +30,7 @@ from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
-from farmd.stories.book import MIRROR_ENDS, TROUBLES
+from farmd.stories.book import FAILURES, MIRROR_ENDS
 
 _DECISIONS = 50
 """How many decisions are kept for each module."""
@@ -143,7 +143,7 @@ def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
         name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
         is_command = kind.startswith("module.") and kind.endswith("_requested")
         said = f"{data.get('by', 'somebody')} ordered it" if is_command else event["text"]
-        if name and (kind in (*TROUBLES, *MIRROR_ENDS) or is_command):
+        if name and (kind in (*FAILURES, *MIRROR_ENDS) or is_command):
             found[name].append(
                 DecisionData(
                     at=event["at"],
