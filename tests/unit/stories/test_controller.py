@@ -33,9 +33,9 @@ class Node:
     """node1, with its log, its clock, and what it has sent."""
 
     def __init__(self, folder, monkeypatch):
-        self.folder = folder / "stories"
-        self.folder.mkdir()
         self.config = replace(farms.config(folder), notify=Notify(mail=("ops@example.com",), smtp=("", 25)))
+        self.folder = self.config.state_dir / "stories"
+        self.folder.mkdir(parents=True)
         self.events, self.sent, self.now_ms, self.booted_ms = [], [], ZERO_MS, 0
         self.peers = MagicMock(call_all=AsyncMock(return_value={}))
         monkeypatch.setattr(stories, "time", SimpleNamespace(time_ns=lambda: self.now_ms * 10**6))
