@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
 from farmd.console.commands import CommandQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
@@ -27,7 +27,13 @@ from farmd.console.views.copies import pair
 from farmd.console.views.editor import mistakes
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
-from farmd.findings.catalogue.console import MODULE_NAME_TAKEN, NO_MODULE_TO_EDIT, NO_PAGE_OF_NODE, NO_PAGE_OF_SERVICE
+from farmd.findings.catalogue.console import (
+    MODULE_NAME_TAKEN,
+    NO_MODULE_TO_EDIT,
+    NO_PAGE_OF_NODE,
+    NO_PAGE_OF_SERVICE,
+    NO_SUCH_TEMPLATE,
+)
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import StoryData
@@ -236,7 +242,7 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
     if ready not in catalogue["modules"]:
-        raise NotFound(ready, "there is no such template", "Choose another one")
+        raise NO_SUCH_TEMPLATE.error(template=ready)
     names = ("vip", "service", "ports", "with")
     asked = {name: given[name].strip() for name in names if given.get(name)}
     asked["directories"] = given.get("directories", "").replace("\r", "")

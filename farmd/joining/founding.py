@@ -13,7 +13,7 @@ from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError, NotPermitted, reason, writing
+from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
@@ -24,6 +24,7 @@ from farmd.findings.catalogue.founding import (
     ADDRESS_UNREACHABLE,
     CONFIG_FOLDER_MISSING,
     HAS_CLUSTER,
+    ONLY_ROOT_FOUNDS,
     VIP_ANSWERS,
 )
 from farmd.host.frames import claims
@@ -58,7 +59,7 @@ _OF_ONE_CLUSTER = (
 def check_new(folder: Path) -> None:
     """Raises unless we are root and this server is not in a cluster yet."""
     if os.geteuid() != 0:
-        raise NotPermitted("this server", "only root may put it into a cluster", "Run the same command with sudo")
+        raise ONLY_ROOT_FOUNDS.error()
     if not folder.is_dir():
         raise CONFIG_FOLDER_MISSING.error(folder=folder)
     if (folder / FARM_TOML).exists():

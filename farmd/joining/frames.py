@@ -15,9 +15,8 @@ import time
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
 
-from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED
+from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED, TEST_FRAMES_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.net import interfaces
@@ -123,4 +122,4 @@ def _wire(link: InterfaceFacts, kind: int) -> Iterator[socket.socket]:
             wire.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, request)
             yield wire
     except PermissionError as error:
-        raise KernelError(f"interface {link.name}", "raw sockets are refused", "Run this as root") from error
+        raise TEST_FRAMES_FORBIDDEN.error(interface=link.name) from error

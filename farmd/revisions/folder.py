@@ -24,7 +24,13 @@ from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text
-from farmd.findings.catalogue.revisions import MODULE_CHANGE_UNDONE, MODULES_TOO_LARGE, NO_EARLIER_MODULE
+from farmd.findings.catalogue.revisions import (
+    CLUSTER_FILE_MISSING,
+    CLUSTER_FILE_UNREADABLE,
+    MODULE_CHANGE_UNDONE,
+    MODULES_TOO_LARGE,
+    NO_EARLIER_MODULE,
+)
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import AUTHORITY, FARM_KEY, KEYS, ClusterFiles, StoredFile, shared, with_own
 
@@ -48,8 +54,8 @@ def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFile
                 keys[name] = _key_text(config.path.with_name(name))
         return ClusterFiles(shared(read_text(config.path)), keys, dict(modules_in(folder)))
     except OSError as error:
-        step = "Copy it from another server" if isinstance(error, FileNotFoundError) else "Run farmd as root"
-        raise FarmError(str(error.filename or folder.parent), f"it cannot be read: {reason(error)}", step) from error
+        kind = CLUSTER_FILE_MISSING if isinstance(error, FileNotFoundError) else CLUSTER_FILE_UNREADABLE
+        raise kind.error(path=error.filename or folder.parent, cause=reason(error)) from error
 
 
 def _key_text(path: Path) -> str:

@@ -29,6 +29,9 @@ NO_MODULE_ON_NODE = NO_SUCH_MODULE.variant(text="{node} does not have this modul
 NO_MODULE_TO_EDIT = NO_SUCH_MODULE.variant(
     text="it has no module.toml that could be changed here", remedy="Use `farmctl module edit` on a node"
 )
+NO_SUCH_TEMPLATE = NO_SUCH_MODULE.variant(
+    about="{template}", text="there is no such template", remedy="Choose another one"
+)
 NO_SUCH_CONSOLE_COMMAND = NO_SUCH_MODULE_COMMAND.variant(
     about="order {verb}", text="there is no such command", remedy=_BACK
 )

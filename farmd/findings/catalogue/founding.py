@@ -5,8 +5,13 @@ from farmd.base.errors import BadRequest, KernelError, PeerError
 from farmd.findings.catalogue.api import NO_SUCH_MEMBER, PEER_TIMED_OUT
 from farmd.findings.catalogue.changes import PORT_TAKEN, VIP_TAKEN
 from farmd.findings.catalogue.member_commands import TOKEN_INVALID
+from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN, ROOT_NEEDED
 from farmd.findings.finding import refusal
 
+ONLY_ROOT_FOUNDS = ROOT_NEEDED.variant(about="this server", text="only root may put it into a cluster")
+TEST_FRAMES_FORBIDDEN = RAW_SOCKETS_FORBIDDEN.variant(
+    about="interface {interface}", text="raw sockets are refused", remedy="Run this as root"
+)
 BACKUP_OF_OTHER_SERVER = refusal(
     "backup-address-missing",
     "this server",

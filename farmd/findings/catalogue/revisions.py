@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why a new revision is refused: somebody else's change, an edit, or an undo is in its way."""
 
-from farmd.base.errors import NotFound, PeerError
+from farmd.base.errors import FarmError, NotFound, PeerError
 from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE, EDIT_DROPS_MEMBER, ROLLBACK_REVIVES_MIRROR
 from farmd.findings.catalogue.files import TOO_LARGE
+from farmd.findings.catalogue.system import FILE_UNREADABLE
 from farmd.findings.finding import refusal
 
 MODULE_EDIT_OVERTAKEN = refusal(
@@ -85,3 +86,5 @@ NO_SUCH_REVISION = refusal(
     raises=NotFound,
 )
 NO_EARLIER_MODULE = NO_SUCH_REVISION.variant(about="module {module}", text="no earlier version of it is kept")
+CLUSTER_FILE_UNREADABLE = FILE_UNREADABLE.variant(remedy="Run farmd as root", raises=FarmError)
+CLUSTER_FILE_MISSING = CLUSTER_FILE_UNREADABLE.variant(remedy="Copy it from another server")
