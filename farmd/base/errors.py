@@ -32,7 +32,7 @@ class FarmError(Exception):
 
     code = "failed"
     accept = ""
-    """What a person has to accept, such as `stale`, so that the order is carried out all the same."""
+    """What a person has to accept, such as `stale`, so that the command is carried out all the same."""
     finding = ""
     """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
 
@@ -93,7 +93,7 @@ class DaemonUnreachable(FarmError):
 
 
 class AnswerLost(DaemonUnreachable):
-    """The connection to the daemon broke, as at its restart. It may have carried the order out."""
+    """The connection to the daemon broke, as at its restart. It may have carried the command out."""
 
 
 class TimedOut(FarmError):

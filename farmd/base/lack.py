@@ -23,7 +23,7 @@ def is_lack(error: BaseException | None) -> bool:
 
 @contextmanager
 def may_be_gone() -> Iterator[None]:
-    """As `suppress(OSError)`, for a look at something that may not be there. A lack is raised."""
+    """As `suppress(OSError)`, for reading something that may not be there. A lack is raised."""
     try:
         yield
     except OSError as error:

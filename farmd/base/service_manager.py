@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a unit's main process tells systemd: see sd_notify(3)."""
+"""What a unit's main process reports to systemd: see sd_notify(3)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes other people's text safe to print: it stays text, and gives the terminal no orders."""
+"""Makes other people's text safe to print: it stays text, and gives the terminal no commands."""
 
 from __future__ import annotations
 

@@ -47,8 +47,8 @@ class DnsCheck(ModuleProbe):
         except (struct.error, IndexError, ValueError):
             raise CheckFailed(f"{self._server}:{self._port} sent no DNS answer") from None
         if self._expected is not None and self._expected not in found:
-            told = ", ".join(map(str, found)) or "nothing"
-            raise CheckFailed(f"{self._server} says {told} for {self._name}, not {self._expected}")
+            named = ", ".join(map(str, found)) or "nothing"
+            raise CheckFailed(f"{self._server} says {named} for {self._name}, not {self._expected}")
         return f"{self._server} answers for {self._name}"
 
 

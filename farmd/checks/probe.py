@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every check is: one look that ends well or says why not, and a hint of the kernel when to look again."""
+"""What every check is: one poll that ends well or says why not, and a hint of the kernel when to poll again."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class ComingBack(CheckFailed):
 
 
 class ModuleProbe:
-    """One look at one thing."""
+    """One poll of one thing."""
 
     async def poll(self) -> str:
         """What was seen, in a few words. Raises CheckFailed. The caller bounds the time."""

@@ -9,7 +9,7 @@ from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.host import processes
 
 _WATCHED = 64
-"""At most so many processes are watched for their end. The end of any other is seen only at the next look."""
+"""At most so many processes are watched for their end. The end of any other is seen only at the next poll."""
 
 
 class ProcessCheck(ModuleProbe):
@@ -22,9 +22,9 @@ class ProcessCheck(ModuleProbe):
         self._at_most = at_most
         self._pids: list[int] = []
         self._ended = False
-        """A watched process has ended since the last look."""
+        """A watched process has ended since the last poll."""
         self._came = False
-        """A look has found enough processes. A script that ends with `program &` returns before the program runs."""
+        """A poll has found enough processes. A script that ends with `program &` returns before the program runs."""
 
     async def poll(self) -> str:
         """The number of processes, if it is right."""
@@ -48,7 +48,7 @@ class ProcessCheck(ModuleProbe):
         self._ended = True
 
     def _enough(self) -> bool:
-        """Whether `at_least` processes of the last look are still there: reading all of /proc takes far longer."""
+        """Whether `at_least` processes of the last poll are still there: reading all of /proc takes far longer."""
         first = [processes.find(pid) for pid in self._pids[: max(self._at_least, 1)]]
         return len(first) >= max(self._at_least, 1) and all(one is not None and self._fits(one) for one in first)
 

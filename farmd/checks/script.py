@@ -26,7 +26,7 @@ async def _end_of(output: asyncio.StreamReader) -> bytes:
 
 
 class ScriptCheck(ModuleProbe):
-    """Runs the script at each look, with all of root's rights. When the script ends, its control group is killed."""
+    """Runs the script at each poll, with all of root's rights. When the script ends, its control group is killed."""
 
     def __init__(
         self, path: Path, arguments: Sequence[str], environment: Mapping[str, str], group: ControlGroup
@@ -46,7 +46,7 @@ class ScriptCheck(ModuleProbe):
 
 
 class CommandCheck(ModuleProbe):
-    """Runs a command line at each look. People know it by `name`, because the line may hold a password."""
+    """Runs a command line at each poll. People know it by `name`, because the line may hold a password."""
 
     def __init__(self, name: str, command: str, user: str, environment: Mapping[str, str], group: ControlGroup) -> None:
         self._name, self._command, self._user, self._environment, self._group = name, command, user, environment, group

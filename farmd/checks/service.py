@@ -10,7 +10,7 @@ from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
 from farmd.host import processes, systemd
 
 _ANSWER_S = 3.0
-"""How long a look waits for systemd while the main process lives. Shorter than the check's own timeout."""
+"""How long a poll waits for systemd while the main process lives. Shorter than the check's own timeout."""
 
 
 class ServiceCheck(ModuleProbe):

@@ -17,9 +17,9 @@ from farmd.model.resources import ResourceState
 from farmd.model.transitions import BEGIN, Transitions
 
 _QUICKER = 5
-"""Looks come this many times as often while the last look and the state disagree."""
+"""Polls come this many times as often while the last poll and the state disagree."""
 _LEAST_S = 0.05
-"""The shortest wait between two looks, however often the kernel sees a change."""
+"""The shortest wait between two polls, however often the kernel sees a change."""
 _TOGETHER_S = 0.5
 """Checks that are due within this time look together, and so need only two thirds of the processor time. A check with
 an interval of up to five times this time keeps its own pace."""
@@ -27,15 +27,15 @@ _BEAT_S = 0.01
 _LATE_S = 0.005
 """A timer may always come a little late."""
 _STOOD = 0.1
-"""If farmd itself stood still for this part of a bad look, the look may say nothing about the application."""
+"""If farmd itself stood still for this part of a bad poll, the poll may say nothing about the application."""
 _TRIES = 5
-"""At most so many tries make one look while farmd stands still. The last try counts whatever farmd did."""
+"""At most so many tries make one poll while farmd stands still. The last try counts whatever farmd did."""
 _CERTAIN_S = 0.5
-"""A bad look counts if its tries have taken this long, without the time in which farmd stood still. On a busy server
+"""A bad poll counts if its tries have taken this long, without the time in which farmd stood still. On a busy server
 farmd always stands still for a part, so an application that hangs would else keep its clients for all `_TRIES`."""
 _LACK_S = 1.0
-"""Between two looks while farmd itself lacks descriptors, memory or processes."""
-_LOOKS = 40
+"""Between two polls while farmd itself lacks descriptors, memory or processes."""
+_POLLS = 40
 _PATIENCE_S = 10.0
 """How long something may take to come back until that counts as a failure."""
 _CATCH_UP_S = 2.0
@@ -80,7 +80,7 @@ class Steadiness:
 
     @property
     def settled(self) -> bool:
-        """Whether the last look said what the state says."""
+        """Whether the last poll said what the state says."""
         return self.state is (ResourceState.UP if self._good else ResourceState.DOWN)
 
 
@@ -110,7 +110,7 @@ class Standstill:
 
 
 class CheckWatch:
-    """Repeats one check until `stop`. Calls `news` after each look that changes `good` or `state`."""
+    """Repeats one check until `stop`. Calls `news` after each poll that changes `good` or `state`."""
 
     def __init__(
         self,
@@ -128,15 +128,15 @@ class CheckWatch:
         self._news = news
         self._steady = Steadiness(pace.rise, pace.fall)
         self.good: bool | None = None
-        """What the last look said; None before the first."""
+        """What the last poll said; None before the first."""
         self.text = "has not answered yet"
-        self.took_ms: deque[float] = deque(maxlen=_LOOKS)
-        """How long the last good looks took, oldest first."""
+        self.took_ms: deque[float] = deque(maxlen=_POLLS)
+        """How long the last good polls took, oldest first."""
         self._task = asyncio.create_task(self._run(), name="check")
 
     @property
     def state(self) -> ResourceState:
-        """What the looks together say."""
+        """What the polls together say."""
         return self._steady.state
 
     def stop(self) -> None:
@@ -166,7 +166,7 @@ class CheckWatch:
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
     async def _poll(self) -> tuple[bool, str, bool]:
-        """One look: whether the subject is healthy, what was seen in words, and whether the subject is coming back."""
+        """One poll: whether the subject is healthy, what was seen in words, and whether the subject is coming back."""
         went_s = 0.0
         for _ in range(_TRIES):
             with Standstill() as standstill:
@@ -200,7 +200,7 @@ class CheckWatch:
         if interval_s is None:
             keeps_pace = self._steady.settled or (self._pace.is_even and self.state is not ResourceState.INIT)
             interval_s = self._pace.interval_s if keeps_pace else self._pace.interval_s / _QUICKER
-        interval_s *= random.uniform(0.9, 1.1)  # Or all checks would look in the same moment forever.
+        interval_s *= random.uniform(0.9, 1.1)  # Or all checks would poll in the same moment forever.
         if interval_s > 5 * _TOGETHER_S:
             interval_s = to_next(_TOGETHER_S, interval_s)
         await asyncio.sleep(min(_LEAST_S, interval_s))
@@ -218,6 +218,6 @@ class PollPace:
     rise: int
     fall: int
     first_s: float = 0.0
-    """For this time after the start, bad looks do not count until the state is known: an application starts slowly."""
+    """For this time after the start, bad polls do not count until the state is known: an application starts slowly."""
     is_even: bool = False
     """Once the state is known, looks never come sooner: `fall` times the interval is how long a fault may last."""

@@ -143,7 +143,7 @@ class Filter:
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
         for facts in chosen if config.attach_mode is AttachMode.AUTO else ():
-            against = links.obstacles(facts, self._pin_dir, directed=config.delivery is Delivery.DIRECTED)
+            against = links.reasons_against(facts, self._pin_dir, directed=config.delivery is Delivery.DIRECTED)
             if facts.ifindex in present and present[facts.ifindex].mode in against:
                 del present[facts.ifindex]  # Its MTU has grown, for one.
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)

@@ -23,7 +23,7 @@ def leave_tc(pin_dir: Path) -> None:
     """For every interface of this namespace. Raises KernelError."""
     for ifindex, name in socket.if_nameindex():
         if links.mode_of(pin_dir, ifindex) is AttachMode.TC:
-            facts = InterfaceFacts(name, ifindex, mac=b"", kind="", driver="", mtu=0)  # An order needs no more.
+            facts = InterfaceFacts(name, ifindex, mac=b"", kind="", driver="", mtu=0)  # A fixed mode needs no more.
             with open_pin(Program, pin_dir / "filter") as xdp, open_pin(Program, pin_dir / "filter_tc") as tc:
                 links.attach(links.FilterPrograms(xdp, tc), facts, AttachMode.GENERIC, pin_dir)
 

@@ -13,7 +13,7 @@ from farmd.filter.kernel import Map, kernel_error, open_pin
 _RULES = int(lib.FARM_RULE_ROOM)
 _ALARM_BYTES = int(ffi.sizeof("struct farm_alarm"))
 _MOST_ALARMS = 64
-_WATCH, _TELL, _HOLD = int(lib.FARM_GUARD_WATCH), int(lib.FARM_GUARD_TELL), int(lib.FARM_GUARD_HOLD)
+_WATCH, _NOTIFY, _HOLD = int(lib.FARM_GUARD_WATCH), int(lib.FARM_GUARD_TELL), int(lib.FARM_GUARD_HOLD)
 
 
 class KernelGuard:
@@ -29,12 +29,12 @@ class KernelGuard:
         if self._ring == ffi.NULL:
             raise kernel_error("alarm ring", ffi.errno, "cannot be opened")
 
-    def watch(self, rules: Collection[int], tell: Collection[int], hold: Collection[int]) -> None:
-        """Look for a listener at each new client of `rules`. If the listener is gone, the filter tells the engine once
-        (rules in `tell`), and drops the client instead of refusing it (rules in `hold`)."""
+    def watch(self, rules: Collection[int], notify: Collection[int], hold: Collection[int]) -> None:
+        """Look for a listener at each new client of `rules`. If the listener is gone, the filter notifies the engine
+        once (rules in `notify`), and drops the client instead of refusing it (rules in `hold`)."""
         bits = bytearray(_RULES)
         for rule in rules:
-            bits[rule] = _WATCH | _TELL * (rule in tell) | _HOLD * (rule in hold)
+            bits[rule] = _WATCH | _NOTIFY * (rule in notify) | _HOLD * (rule in hold)
         self._memory[:_RULES] = bytes(bits)
 
     def has_listened(self, rule: int) -> bool:

@@ -19,11 +19,11 @@ def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> in
     """
     if affinity is Affinity.CLIENT_NETWORK:
         client = network_of(client)
-    told = socket.htons(extra) if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
+    extra_be = socket.htons(extra) if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
     packed = client.packed
     if len(packed) == 4:
-        return int(lib.farm_bucket_of_ipv4(_prepared(key), int.from_bytes(packed, "little"), told))
-    return int(lib.farm_bucket_of_ipv6(_prepared(key), ffi.from_buffer("uint64_t[2]", packed), told))
+        return int(lib.farm_bucket_of_ipv4(_prepared(key), int.from_bytes(packed, "little"), extra_be))
+    return int(lib.farm_bucket_of_ipv6(_prepared(key), ffi.from_buffer("uint64_t[2]", packed), extra_be))
 
 
 @lru_cache(maxsize=16)

@@ -16,7 +16,7 @@ from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error
 
 _NOT_ATTACHED = "the filter cannot be attached to tc ingress"
-_WAY_OUT = (
+_REMEDY = (
     'See `tc filter show dev INTERFACE ingress`: priority 1 must be free. Or set `attach_mode = "auto"` in farm.toml'
 )
 
@@ -49,7 +49,7 @@ def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
     if made_qdisc[0]:
         fence.note_qdisc(ifindex, pin_dir)
     if error < 0:
-        raise kernel_error(f"interface {ifindex}", error, _NOT_ATTACHED, _WAY_OUT)
+        raise kernel_error(f"interface {ifindex}", error, _NOT_ATTACHED, _REMEDY)
 
 
 def program_on(ifindex: int, pin_dir: Path) -> int:

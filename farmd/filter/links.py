@@ -27,7 +27,7 @@ _VETH_DIRECTED = "veth loses packets that native XDP forwards, unless its other 
 _BOND = NATIVE_MODE_ON_BOND.text
 _LRO = "segments that the card has joined (LRO) cannot be forwarded from tc"
 _TC_FAILED = "frames had passed the filter at tc unseen"
-_ORDERED = "farm.toml says so"
+_CONFIGURED = "farm.toml says so"
 _FLAGS = {AttachMode.NATIVE: int(lib.XDP_FLAGS_DRV_MODE), AttachMode.GENERIC: int(lib.XDP_FLAGS_SKB_MODE)}
 _BEST_FIRST = (AttachMode.NATIVE, AttachMode.TC, AttachMode.GENERIC)
 
@@ -77,7 +77,7 @@ def mode_of(pin_dir: Path, ifindex: int) -> AttachMode | None:
     return AttachMode.TC if ingress.program_on(ifindex, pin_dir) else None
 
 
-def obstacles(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> dict[AttachMode, str]:
+def reasons_against(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> dict[AttachMode, str]:
     """The modes that `auto` does not take on an interface, and why."""
     by_kind = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}
     found = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
@@ -112,7 +112,7 @@ def attach(
     if failed is AttachMode.TC:
         with suppress(FileExistsError):
             _failure_note(pin_dir, facts.ifindex).symlink_to("no-tc")
-    against = obstacles(facts, pin_dir, directed=directed)
+    against = reasons_against(facts, pin_dir, directed=directed)
     if failed or before in (AttachMode.TC, AttachMode.GENERIC):  # To try the driver again may reset the card.
         against.setdefault(AttachMode.NATIVE, f"{_driver(facts)} had refused native XDP, or it had been ruled out")
 
@@ -216,7 +216,7 @@ def _driver(facts: InterfaceFacts) -> str:
 
 def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
     if wanted is mode:
-        return _ORDERED
+        return _CONFIGURED
     if mode is AttachMode.NATIVE:
         return f"{_driver(facts)} supports it"
     return "; ".join(against[better] for better in _BEST_FIRST[: _BEST_FIRST.index(mode)] if better in against)

@@ -44,22 +44,22 @@ class SafeguardCheck:
             return []
         proofs = self._proofs = self._proofs or Proofs()
         macs = {one.name: one.mac for one in interfaces}
-        mended, blocked = [], []
+        repairs, blocked = [], []
         for ifindex, name in fence.wanted(config.pin_dir).items():
             mac = macs.get(name, bytes(6))
             if proofs.passes_fence(name, mac):
                 if any(not proofs.passes_fence(name, mac) for _ in _fence_repairs(config, ifindex)):
-                    mended.append(f"{name} had lost its fence")
+                    repairs.append(f"{name} had lost its fence")
                 elif config.has_database:
                     blocked.append(name)
         if self._filter is not None:
-            mended += self._prove_filter(self._filter, proofs, config, interfaces)
+            repairs += self._prove_filter(self._filter, proofs, config, interfaces)
         me, bypassed = config.me.name, [name for name in macs if self._unstamped[name] > _DOUBTS]
         self.findings = (
             *(FENCE_BLOCKED(me=me, interface=name) for name in blocked),
             *(FILTER_BYPASSED(me=me, interface=name) for name in bypassed),
         )
-        return mended
+        return repairs
 
     def close(self) -> None:
         """Give the sockets back, until the next `prove`."""

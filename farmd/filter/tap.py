@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Shows what the attached filter does with single frames, even drops in a driver: the filter itself reports them.
 
-While nobody looks this costs the filter one load of a variable. A trace sets until when the filter should tell, and
+While nobody looks this costs the filter one load of a variable. A trace sets until when the filter should report, and
 renews that. So the filter stops by itself if the trace is killed.
 """
 
@@ -23,13 +23,13 @@ from farmd.findings.catalogue.tools import TRACE_RUNNING
 HEAD_BYTES = int(lib.FARM_SAMPLE_HEAD)
 """So many bytes of each frame are shown."""
 _WATCH_NS = 2_000_000_000
-"""How long the filter goes on telling after the last `read`."""
+"""How long the filter goes on reporting after the last `read`."""
 _WINDOWS_PER_S = 10
 _LEAST_BURST = 20
 """In one window: a whole short connection, even at a low rate."""
-_WISH = struct.Struct("=IQ16s16s16sQ")
+_WANTED = struct.Struct("=IQ16s16s16sQ")
 """struct farm_watch from `verdicts` to `frames_a_window`, behind `open`."""
-_OPEN, _WISH_AT = 0, 4
+_OPEN, _WANTED_AT = 0, 4
 _SUPPRESSED = struct.Struct("=Q")
 _SAMPLE = struct.Struct(f"=QIIIIII{HEAD_BYTES}s")
 _MOST_SAMPLES = 2048
@@ -69,10 +69,10 @@ class Sample:
 class Tap:
     """Looks at the filter that is pinned in a folder, and follows it when farmd puts another with new maps there."""
 
-    def __init__(self, pin_dir: Path, wish: WantedPackets) -> None:
+    def __init__(self, pin_dir: Path, wanted: WantedPackets) -> None:
         """Errors: KernelError if no filter is pinned; Refused if another `farmctl trace` runs."""
         self._pin_dir = pin_dir
-        self._wish = wish
+        self._wanted = wanted
         self._out = ffi.new("char[]", _SAMPLE.size * _MOST_SAMPLES)
         self._before = 0
         try:
@@ -131,12 +131,12 @@ class Tap:
         self._extend()
 
     def _extend(self) -> None:
-        wish = self._wish
-        verdicts = sum(1 << number for number, verdict in VERDICTS.items() if verdict in wish.verdicts)
+        wanted = self._wanted
+        verdicts = sum(1 << number for number, verdict in VERDICTS.items() if verdict in wanted.verdicts)
         until_ns = time.monotonic_ns() + _WATCH_NS
-        frames = max(_LEAST_BURST, wish.rate // _WINDOWS_PER_S)
-        packed = _WISH.pack(verdicts, until_ns, wish.client_mask, wish.client, wish.vip, frames)
-        self._memory[_WISH_AT : _WISH_AT + _WISH.size] = packed
+        frames = max(_LEAST_BURST, wanted.rate // _WINDOWS_PER_S)
+        packed = _WANTED.pack(verdicts, until_ns, wanted.client_mask, wanted.client, wanted.vip, frames)
+        self._memory[_WANTED_AT : _WANTED_AT + _WANTED.size] = packed
         self._memory[_OPEN : _OPEN + 4] = (1).to_bytes(4, "little")
 
     def _let_go(self) -> None:

@@ -73,9 +73,9 @@ class Launcher(Protocol):
 
 
 async def launch(
-    launcher: Launcher, program: LastingProcess, name: str, look: Callable[[], Awaitable[_T | None]]
+    launcher: Launcher, program: LastingProcess, name: str, poll: Callable[[], Awaitable[_T | None]]
 ) -> _T:
-    """Start a program, and return what `look` finds once it is ready. It may take its time as long as it works.
+    """Start a program, and return what `poll` finds once it is ready. It may take its time as long as it works.
 
     Raises FarmError with `name` as its subject if the program ends, and TimedOut after ending one that hangs.
     """
@@ -83,13 +83,13 @@ async def launch(
     now_s, see_log = asyncio.get_running_loop().time, launcher.see_log(program)
     began_s = now_s()
     progress = StartProgress(began_s)
-    while (found := await look()) is None:
+    while (found := await poll()) is None:
         if (said := await launcher.last_words(program)) is not None:
             raise START_FAILED.error(process=name, said=said, see_log=see_log)
         if progress.is_due(now_s()) and not progress.goes_on(now_s(), await launcher.used_ns(program)):
             await launcher.end(program)  # Else it might come up later, beside the next one.
             raise START_HANGS.error(process=name, why=progress.verdict(), see_log=see_log)
-        # Each look runs systemctl, which takes processor time from a start that is slow already.
+        # Each poll runs systemctl, which takes processor time from a start that is slow already.
         await asyncio.sleep(min(max(_POLL_S, (now_s() - began_s) / 30), _SLOW_POLL_S))
     return found
 
@@ -200,8 +200,8 @@ class SystemdUnits:
         options = ["--collect", "--quiet", f"--unit={unit}", f"--description=farmd: {unit.removeprefix('farm-')}"]
         options.append(f"--property=StandardOutput=truncate:{output}")
         program, step = [sys.executable, "-I", "-m", module, *words], "Use farmctl on a server instead"
-        if trouble := (await command.run(["systemd-run", *options, "--", *program], step)).trouble:
-            raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=trouble)
+        if failure := (await command.run(["systemd-run", *options, "--", *program], step)).trouble:
+            raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=failure)
 
     async def end(self, program: LastingProcess) -> None:
         """Do what `systemctl kill` does."""

@@ -36,7 +36,7 @@ _CALL_S = 30.0
 _TOO_OFTEN = "start-limit-hit"
 _RUNTIME = Path("/run/systemd/system")
 PRIVATE_STATE = Path("/var/lib/private")
-_TELLING = re.compile(
+_NAMES_A_CAUSE = re.compile(
     r"emerg|error|fatal|alert|denied|in use|unknown|unrecognized|invalid|no such|cannot|failed", re.IGNORECASE
 )
 """Words that mark a log line as the reason why a service does not start."""
@@ -189,7 +189,7 @@ def _programs(text: str) -> list[str]:
 async def _last_words(invocation: str) -> str:
     """Why a service ended, as it said itself in its last run; "" if it said nothing of that kind."""
     written = await _written(invocation, 30)
-    return next((line.strip()[:_MOST_CHARACTERS] for line in written.splitlines() if _TELLING.search(line)), "")
+    return next((line.strip()[:_MOST_CHARACTERS] for line in written.splitlines() if _NAMES_A_CAUSE.search(line)), "")
 
 
 async def last_line(invocation: str) -> str:

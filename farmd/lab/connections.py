@@ -53,7 +53,7 @@ class Tally:
 
     @property
     def lost(self) -> int:
-        """Connections that ended without our wish."""
+        """Connections that ended without being closed by us."""
         return sum(self.resets.values()) + sum(self.closes.values())
 
     @property
@@ -233,7 +233,7 @@ class Connections:
         return self._period_s
 
     def left(self, client: _Client, error: Exception | None) -> None:
-        """A connection ended, by our wish or not."""
+        """A connection ended, closed by us or not."""
         self._clients.discard(client)
         if self._closing:
             return
@@ -288,7 +288,7 @@ class _Client(asyncio.Protocol):
         asyncio.get_running_loop().call_later(self._owner.answered(waited, stray=stray), self._ask)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the owner."""
+        """Notify the owner."""
         self._transport = None
         self._owner.left(self, exc)
 

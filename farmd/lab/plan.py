@@ -133,7 +133,7 @@ class LabPlan:
     farmd is not on it until somebody installs it; `packages` are further ones of Debian's on it. `debian`: the servers'
     releases, given out in turn: (13,) for all, (12, 13) for a mixed cluster. `network_managers`, given out likewise:
     servers run udev and configure their own addresses and default route; without any, the lab sets their addresses.
-    `console`: farm-web runs on every member, for orders between nodes and for browsers. `routing`: the switch is a
+    `console`: farm-web runs on every member, for commands between nodes and for browsers. `routing`: the switch is a
     router that drops foreign MACs, and floods nothing; a second network is still switched. `balancer`: False leaves
     HAProxy out of delivery `external`, and puts the VIPs on the nodes. `strict_switch`: like a hypervisor's, it
     floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own.

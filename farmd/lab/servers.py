@@ -44,7 +44,7 @@ _CGROUPS = Path("/sys/fs/cgroup")
 # from flushing by itself what a power cut should take. Status 133 is systemd-nspawn's word for a reboot. Each server
 # has a control group of its own, or systemd would take the others' services for its own. e2scrub_reap runs only while
 # nobody else wants the processor, and a boot would wait for it.
-_KEEPER = """
+_SUPERVISOR = """
 mkdir -p /run/systemd/nspawn
 mount -t tmpfs tmpfs /run/systemd/nspawn
 mount -o loop,commit=300 disk.img root
@@ -131,10 +131,10 @@ class Server:
             return
         wait_free(self.home / "disk.img")
         self._reset_network()
-        keeper = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _KEEPER, "keeper"]
-        keeper += [_cgroup(self.namespace), self.namespace, self.name]
+        supervisor = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _SUPERVISOR, "supervisor"]
+        supervisor += [_cgroup(self.namespace), self.namespace, self.name]
         log = self.home / "console.log"
-        netns.start_detached(self.namespace, keeper, log=log, environment=_ENVIRONMENT, folder=self.home)
+        netns.start_detached(self.namespace, supervisor, log=log, environment=_ENVIRONMENT, folder=self.home)
 
     def wait_up(self, *, seconds: float = _BOOT_S) -> str:
         """Wait until every unit has started or failed; systemd's word for the result: `running` or `degraded`."""

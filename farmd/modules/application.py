@@ -29,12 +29,12 @@ _ILL_S = 20.0
 """How long a service that no longer did its work may take to end. Podman and Docker wait ten seconds before they kill a
 container. An application with mirrored files may have much to write, so it gets as long as a script. It is killed
 earlier if it uses next to no processor time for `_ILL_S`."""
-_LOOKS_S = (0.0, 0.1, 0.4, 1.0, 3.0)
-"""The waits before each look at a service's working directory: not every unit says when it has begun."""
+_POLLS_S = (0.0, 0.1, 0.4, 1.0, 3.0)
+"""The waits before each poll of a service's working directory: not every unit says when it has begun."""
 _BUSY_NS = 100_000_000
 """A service that uses less processor time than this within `_ILL_S` counts as hung."""
 _SLOW_S = 5.0
-"""People are told of a stop that has taken so long."""
+"""People are notified of a stop that has taken so long."""
 
 
 class ApplicationRunner:
@@ -53,7 +53,7 @@ class ApplicationRunner:
         self._emit = emit
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
-        """When the running stop of a service began, and what to tell people about it."""
+        """When the running stop of a service began, and what to report about it."""
         self.before_start: Callable[[], Awaitable[None]] | None = None
         """Called before the whole application starts; not before a restart of only some of its services."""
 
@@ -72,21 +72,19 @@ class ApplicationRunner:
         With `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too.
         If farmd lacks a process, a descriptor or memory for a start, that error is raised.
         """
-        failure = ""
         for call in row.scripts:
             try:
-                trouble = await self._step(call, row, only, ill=ill)
+                failure = await self._step(call, row, only, ill=ill)
             except FarmError as error:
                 if _is_start(call, row) and is_lack(error):
                     raise
-                trouble = said_of(error.subject, error.cause)
-            if not trouble:
+                failure = said_of(error.subject, error.cause)
+            if not failure:
                 continue
-            self._emit("module.script_failed", trouble, trouble)
+            self._emit("module.script_failed", failure, failure)
             if _is_start(call, row) and self._config.strict_scripts:
-                failure = trouble
-                break
-        return failure
+                return failure
+        return ""
 
     async def abandon(self) -> None:
         """End whatever runs: scripts, what they started, and the services. For `forcestop` and other kills."""
@@ -144,7 +142,7 @@ class ApplicationRunner:
             for unit in services:
                 await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
             await self._find_data()
-        trouble = await self._run(call, row, only)
+        failure = await self._run(call, row, only)
         if call.name == _STOP:
             for unit in reversed(services):
                 if call.force:
@@ -157,8 +155,8 @@ class ApplicationRunner:
                     "module.ended", f"had to end {left} process{'' if left == 1 else 'es'} that did not stop", ""
                 )
             if not only:
-                trouble = "; ".join(filter(None, (trouble, await self._agents.stop(again=call.force))))
-        return trouble
+                failure = "; ".join(filter(None, (failure, await self._agents.stop(again=call.force))))
+        return failure
 
     async def _stop(self, unit: str, *, ill: bool) -> None:
         """Stop a service in order. Raises TimedOut if it has to be killed."""
@@ -183,7 +181,7 @@ class ApplicationRunner:
         if pair is None or not pair.works_in or not self._config.services:
             return
         unit = self._config.services[0]
-        for wait_s in _LOOKS_S:
+        for wait_s in _POLLS_S:
             await asyncio.sleep(wait_s)
             place = await datafolders.works_elsewhere((await systemd.show(unit)).main_pid, pair.works_in)
             if not place:

@@ -135,7 +135,7 @@ class ModuleChecks:
         return ""
 
     def _watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
-        """Never raises: the module's orders pass through here."""
+        """Never raises: the module's commands pass through here."""
         if not (fault := self._fault(check)):
             try:
                 return self._built(check, patience)

@@ -38,7 +38,7 @@ class LoopCounter:
         self.in_a_row = 0
 
     def reset(self) -> None:
-        """A person gave an order: what went wrong before does not count any more."""
+        """A person gave a command: what went wrong before does not count any more."""
         self._at.clear()
         self.in_a_row = 0
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module's states as a pure machine: orders, ends of scripts and failures in; scripts to run out.
+"""A module's states as a pure machine: commands, ends of scripts and failures in; scripts to run out.
 
 The machine has a goal (run or not) and at most one thing that is due because of a failure. Whenever no script runs,
-`_advance` looks at `TRANSITIONS`, the one table of what leads from where to where, and takes the next step. So an
-order that comes while scripts run is never lost and never runs scripts beside others.
+`_advance` looks at `TRANSITIONS`, the one table of what leads from where to where, and takes the next step. So a
+command that comes while scripts run is never lost and never runs scripts beside others.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Readiness(StrEnum):
 class WaitReason:
     """Why a node cannot serve the module now, and what people can do about that.
 
-    `way_out` is "" if the obstacle passes by itself.
+    `way_out` is "" if the cause passes by itself.
     """
 
     why: str
@@ -133,7 +133,7 @@ class RunScripts:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Tell people: an event's type and text, and what stands in the text after "because"."""
+    """An event to emit: its type and text, and what stands in the text after "because"."""
 
     kind: str
     text: str
@@ -159,7 +159,7 @@ class ModuleMachine:
         self.state = ModuleState.STOP
         self.readiness = Readiness.NOT_READY
         self.wanted = False
-        """Whether the module should run: what the last order, or too many failures, said."""
+        """Whether the module should run: what the last command, or too many failures, said."""
         self.busy: Transition | None = None
         """The scripts that run now."""
         self.waits_for = ""
@@ -345,7 +345,7 @@ class ModuleMachine:
         return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
     def _forgive(self) -> None:
-        """A person gave an order: what went wrong before does not count any more."""
+        """A person gave a command: what went wrong before does not count any more."""
         self.loops.reset()
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module's keeper must know again after a restart of farmd or of the server: one small file a module."""
+"""What a module's supervisor must know again after a restart of farmd or of the server: one small file a module."""
 
 from __future__ import annotations
 
@@ -69,10 +69,10 @@ class ModuleMemory:
 
 
 class MemoryFile:
-    """A keeper's memory, and the writing of it. A disk that is full or hangs does not stop the keeper."""
+    """A supervisor's memory, and the writing of it. A disk that is full or hangs does not stop the supervisor."""
 
     def __init__(self, folder: Path, complain: Callable[[str], None]) -> None:
-        """`complain` is told why the file could not be written."""
+        """`complain` gets the reason why the file could not be written."""
         self.now = load(folder)
         self.is_held = False
         """This version of the module cannot start. The file goes on saying what was wanted, for the next version."""

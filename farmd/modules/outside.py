@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module's keeper needs of the daemon."""
+"""What a module's supervisor needs of the daemon."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class OtherNodes(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DaemonCalls:
-    """What a keeper needs of the daemon."""
+    """What a supervisor needs of the daemon."""
 
     emit: EmitWithCause
     note: Callable[[str, str], None]

@@ -76,9 +76,9 @@ class StandbyScripts:
         if not self._scripts.has(script):
             return
         try:
-            trouble = (await self._scripts.run(script, arguments, self._config.guard.script_s)).trouble
+            failure = (await self._scripts.run(script, arguments, self._config.guard.script_s)).trouble
         except (FarmError, OSError, RuntimeError, ValueError) as error:
-            trouble = f"{script} cannot be run: {reason(error)}"
+            failure = f"{script} cannot be run: {reason(error)}"
         is_cut_off = script == START and self._starting is None
-        if trouble and not is_cut_off:
-            self._emit("module.script_failed", trouble, trouble)
+        if failure and not is_cut_off:
+            self._emit("module.script_failed", failure, failure)

@@ -47,7 +47,7 @@ from farmd.modules.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
 
 _REST_S = 0.15
-"""The pause before an order stops an application that is healthy.
+"""The pause before a command stops an application that is healthy.
 
 The stop resets the connections that the application has not accepted yet. During the pause, other nodes take the new
 clients, and the application accepts the last of its own.
@@ -71,7 +71,7 @@ class ModuleSupervisor:
         self.is_updated: Callable[[], bool] = lambda: False
         """Whether a package manager updates the application now. That counts as a pause."""
         self.has_begun = False
-        """`begin` has ended: the keeper knows whether the application runs, and whether it should run."""
+        """`begin` has ended: the supervisor knows whether the application runs, and whether it should run."""
         self.wait_reason = ""
         """What keeps farmd from looking after the module."""
         self.unconfigured = ""
@@ -113,10 +113,10 @@ class ModuleSupervisor:
         self._rest: asyncio.TimerHandle | None = None
         self._only: tuple[str, ...] = ()
         """The services that the next restart is about; empty: all services."""
-        self._orders: list[tuple[str, str]] = []
-        """What people have ordered before `has_begun`."""
-        self._ordered = asyncio.Event()
-        self._told_state = ""
+        self._early_commands: list[tuple[str, str]] = []
+        """What people have commanded before `has_begun`."""
+        self._has_command = asyncio.Event()
+        self._emitted_state = ""
 
     # -- life -------------------------------------------------------------------------------------------------------
 
@@ -126,7 +126,7 @@ class ModuleSupervisor:
             await self._prepare()
             self.unconfigured = await self._configure()
         except Exception:
-            if not self._orders or self._orders[-1][0] != "stop":
+            if not self._early_commands or self._early_commands[-1][0] != "stop":
                 raise
             # Whatever is wrong with a module, it can be stopped.
         self._file.is_held = bool(self.unconfigured) and not self._file.may_run
@@ -136,10 +136,10 @@ class ModuleSupervisor:
         else:
             await self._take_up()
         self.has_begun = True
-        orders, self._orders = self._orders, []
-        for order in orders:
-            with suppress(Refused):  # The order was `restart`, and the module is stopped.
-                self.order(*order)
+        commands, self._early_commands = self._early_commands, []
+        for command in commands:
+            with suppress(Refused):  # The command was `restart`, and the module is stopped.
+                self.order(*command)
 
     async def _prepare(self) -> None:
         self.scripts.prepare()
@@ -179,8 +179,8 @@ class ModuleSupervisor:
             self._settle()
             return
         if not same_boot and before.wanted is not None and self.config.boot_delay_s:
-            await is_set_within(self._ordered, self.config.boot_delay_s)
-        if "stop" not in (verb for verb, _ in self._orders):
+            await is_set_within(self._has_command, self.config.boot_delay_s)
+        if "stop" not in (verb for verb, _ in self._early_commands):
             self._execute(self.machine.start())
 
     async def _configure(self) -> str:
@@ -214,7 +214,7 @@ class ModuleSupervisor:
         self.has_begun = False
         self._file.close()
 
-    # -- orders -----------------------------------------------------------------------------------------------------
+    # -- commands ----------------------------------------------------------------------------------------------------
 
     def order(self, verb: str, cause: str = "") -> None:
         """Carry out `start`, `stop`, `restart`, `stopstart` or `forcestop`. With a cause it counts as a failure.
@@ -227,8 +227,8 @@ class ModuleSupervisor:
             self._standby.kill()
             verb = "stop"
         if not self.has_begun:
-            self._orders.append((verb, cause))
-            self._ordered.set()
+            self._early_commands.append((verb, cause))
+            self._has_command.set()
             return
         if verb in ("restart", "stopstart") and machine.state not in RUNNING and not machine.wanted:
             raise STOPPED_MODULE_NOT_RESTARTED.error(module=name)
@@ -296,12 +296,12 @@ class ModuleSupervisor:
         self.note_standby()
 
     def note_standby(self) -> None:
-        """If this node has become a standby, run its script, and tell people: no other event says it."""
+        """If this node has become a standby, run its script, and emit an event: no other event says it."""
         is_idle = self.has_begun and self.machine.busy is None
         if is_idle and self.standing == (ModuleState.SECOND, Readiness.READY):
             self._standby.begin()
-        if self.has_begun and self.state != self._told_state:
-            self._told_state = self.state
+        if self.has_begun and self.state != self._emitted_state:
+            self._emitted_state = self.state
             if self.standing[0] is ModuleState.SECOND:
                 self._outside.emit("module.standby", f"is {self.state}")
 
@@ -338,7 +338,7 @@ class ModuleSupervisor:
     @property
     def standing(self) -> tuple[ModuleState, Readiness]:
         """The module's state on this node, as people know it."""
-        if self.wait_reason and self._orders:  # STOP would say that an order to stop has been carried out.
+        if self.wait_reason and self._early_commands:  # STOP would say that a command to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
         state, readiness = self.machine.state, self.machine.readiness
         return (state, readiness) if self.elsewhere is None else self.elsewhere.standing(state, readiness)
@@ -416,7 +416,7 @@ class ModuleSupervisor:
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
-            self._told_state = self.state
+            self._emitted_state = self.state
             self._outside.emit("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
 

@@ -5,9 +5,9 @@ This machine only puts three outside decisions in order. The *register* decides 
 promotion is refused on a node that lacks anything that was acknowledged. The *view* and its lease decide who has the
 module's clients. A *person* decides about loss.
 
-`poll` takes what is so now: the copy, the view, the application. It answers with one order to the mirror at most, and
+`poll` takes what is so now: the copy, the view, the application. It answers with one command to the mirror at most, and
 whether the application may run. It is called after each change and each second. It decides by what it sees, not by what
-happened before, so safety rests on no memory. A restart of farmd forgets timers, an ordered swap, and that a handover
+happened before, so safety rests on no memory. A restart of farmd forgets timers, a commanded swap, and that a handover
 was tried.
 """
 
@@ -35,7 +35,7 @@ sooner than the other node can have clients, and later than a view needs to star
 RETURN_S = 10.0
 """For this long both copies have to be in sync before the module goes back to its default primary."""
 RETRY_S = 2.0
-"""The wait before an order that the mirror has refused is given again."""
+"""The wait before a command that the mirror has refused is given again."""
 
 
 class PairState(StrEnum):
@@ -72,7 +72,7 @@ PAIR_TRANSITIONS: Transitions = {
 }
 """The transitions that the simulated histories in `tests/sim/joint` take.
 
-The machine decides by what it sees now. If much has changed between two looks, it takes several rows in one step.
+The machine decides by what it sees now. If much has changed between two polls, it takes several rows in one step.
 """
 
 
@@ -136,7 +136,7 @@ class PairSeen:
 
 
 class MirrorVerb(StrEnum):
-    """Orders that the mirror's agent knows."""
+    """Commands that the mirror's agent knows."""
 
     PROMOTE = "promote"
     DEMOTE = "demote"
@@ -146,7 +146,7 @@ class MirrorVerb(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DirectMirror:
-    """Give the mirror this order, then call `answered`."""
+    """Give the mirror this command, then call `answered`."""
 
     verb: MirrorVerb
 
@@ -161,7 +161,7 @@ class AllowApplication:
 
 @dataclass(frozen=True, slots=True)
 class TellPair:
-    """Tell people: an event's type, what happens, and why."""
+    """An event to emit: its type, what happens, and why."""
 
     kind: str
     what: str
@@ -206,13 +206,13 @@ class TakeoverMachine:
         self.state = PairState.WAIT
         self.why = "farmd has just begun to manage it, and does not know its role yet"
         """Why the module does not run here, or which change is under way."""
-        self._way_out = ""
+        self._remedy = ""
         self._peer = peer
         self._by_itself, self._manual, self._only_person = manual is None, manual, only_person
         self._is_fenced, self._peer_is_default = is_fenced, peer_is_default
         self._no_lease_since_s: float | None = None
         self._asked: MirrorVerb | None = None
-        """The order that the mirror has not answered yet."""
+        """The command that the mirror has not answered yet."""
         self._peer_was_there = False
         self._had_everything = False
         """This copy was in sync when this node last saw a primary on the other node."""
@@ -236,7 +236,7 @@ class TakeoverMachine:
             return self._refusal or WaitReason(
                 f"{self.why}, so this node asks the mirror's arbiter to let it take over"
             )
-        return WaitReason(self.why, self._way_out if self.state is PairState.WAIT else "")
+        return WaitReason(self.why, self._remedy if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:
         """A person or a failover rule wants the other node to be primary."""
@@ -275,7 +275,7 @@ class TakeoverMachine:
         return self._as_other(now_s, seen)
 
     def answered(self, now_s: float, refusal: WaitReason | None = None) -> list[PairCommand]:
-        """The mirror has carried out the last order, or refused it."""
+        """The mirror has carried out the last command, or refused it."""
         verb, self._asked = self._asked, None
         if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE):
             self._handing = False
@@ -295,8 +295,8 @@ class TakeoverMachine:
     def is_for_peer(self, seen: PairSeen) -> bool:
         """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
         is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.copy.connected)
-        # A refusal without a way out says nothing about the data: the register did not answer, for example.
-        may_not = self._refusal.way_out if self._refusal else self._obstacle(seen)
+        # A refusal without a remedy says nothing about the data: the register did not answer, for example.
+        may_not = self._refusal.way_out if self._refusal else self._reason_to_wait(seen)
         return is_alone and seen.copy.role is CopyRole.IDLE and bool(may_not)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
@@ -388,7 +388,7 @@ class TakeoverMachine:
             return self._ask_a_fenced_primary(now_s, seen)
         if self._nobody_since_s is None:
             self._nobody_since_s = now_s
-        if wait_reason := self._obstacle(seen):
+        if wait_reason := self._reason_to_wait(seen):
             self._wait(wait_reason)
             return []
         if now_s - self._nobody_since_s < self._patience_s(seen) or now_s < self._retry_at_s:
@@ -416,7 +416,7 @@ class TakeoverMachine:
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
         return [*news, AskForHandover(if_idle=seen.peer_in_view)]
 
-    def _obstacle(self, seen: PairSeen) -> WaitReason | None:
+    def _reason_to_wait(self, seen: PairSeen) -> WaitReason | None:
         """Why this node must not take over now, however long nobody serves."""
         if seen.copy.wait_reason:
             return seen.copy.wait_reason
@@ -444,7 +444,7 @@ class TakeoverMachine:
         return SILENT_PATIENCE_S
 
     def _wait(self, wait_reason: WaitReason) -> None:
-        self.state, self.why, self._way_out = PairState.WAIT, wait_reason.why, wait_reason.way_out
+        self.state, self.why, self._remedy = PairState.WAIT, wait_reason.why, wait_reason.way_out
 
     def _direct(self, verb: MirrorVerb) -> DirectMirror:
         self._asked = verb

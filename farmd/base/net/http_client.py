@@ -2,7 +2,7 @@
 """HTTP requests for code in an event loop, where Python's `http.client` would block.
 
 Code that may block uses `http.client`. Only `farmd.client` writes its request by hand: loading asyncio or `http.client`
-would take `farmctl` longer than most orders do.
+would take `farmctl` longer than most commands do.
 """
 
 from __future__ import annotations

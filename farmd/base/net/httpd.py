@@ -54,7 +54,7 @@ class ClientLimits:
     """The longest request line with its headers. Parsing so much costs about as much as answering a short request."""
     waits_for_answers: bool = False
     """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
-    may send no request. Without this a connection gets one answer: else a stranger could order thousands at once."""
+    may send no request. Without this a connection gets one answer: else a stranger could ask for thousands at once."""
 
 
 class HttpServer:

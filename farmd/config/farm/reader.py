@@ -43,7 +43,7 @@ def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
 
     new = load_any(folder)
     others = [module for module in load_modules(path) if module.name != new.name]
-    return parse(read_text(path), path, modules=[*others, new])  # A conflict is told as its mistake.
+    return parse(read_text(path), path, modules=[*others, new])  # A conflict is reported as its mistake.
 
 
 def parse(

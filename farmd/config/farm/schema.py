@@ -324,7 +324,7 @@ def _webhook(value: object) -> str:
 
 
 class NotifyTable(Table):
-    """`[notify]`: who is told of failovers."""
+    """`[notify]`: who is notified of failovers."""
 
     mail: list[Annotated[str, PlainValidator(_mail)]] = []
     smtp: Annotated[tuple[str, int], PlainValidator(_server)] = ("localhost", 25)

@@ -174,7 +174,7 @@ class ServerConfig:
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """Who is told of failovers."""
+    """Who is notified of failovers."""
 
     mail: tuple[str, ...] = ()
     """Addresses."""

@@ -28,7 +28,7 @@ from farmd.findings.catalogue import files as found
 from farmd.findings.finding import Finding, Severity
 
 Warn = Callable[[Finding], None]
-"""Is told what a person should know, though the module can run."""
+"""Gets what a person should know, though the module can run."""
 _PHASES = ("pre", "prim", "both", "second", "sec")
 
 

@@ -73,12 +73,12 @@ def script_findings(module: ModuleConfig) -> Iterator[Finding]:
             step = f'Name "{close[0]}", if that is the one' if close else "Put the script there"
             yield kind(file=module.source, check=check.resource, value=check.target[:80], suggestion=step)
     for path in called:
-        yield from _obstacles(path, module)
+        yield from _refusals(path, module)
     for path in _unnamed(module, called, present):
         yield _why_never(path, module)
 
 
-def _obstacles(path: Path, module: ModuleConfig) -> Iterator[Finding]:
+def _refusals(path: Path, module: ModuleConfig) -> Iterator[Finding]:
     head = _head(path)
     file = str(path.relative_to(module.folder) if path.is_relative_to(module.folder) else path)
     if flaws := _flaws(head):

@@ -209,7 +209,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
 
 @contextmanager
 def named_as(source: Path, staged: Path) -> Iterator[None]:
-    """Mistakes in the copy `staged` are told about `source`, which people know."""
+    """Mistakes in the copy `staged` are reported for `source`, which people know."""
 
     def known(file: Path) -> str:
         return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)

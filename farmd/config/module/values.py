@@ -397,7 +397,7 @@ class ModuleConfig:
 
 
 def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:
-    """Every service of a module is watched: by its end, which the kernel tells, and every few seconds."""
+    """Every service of a module is watched: by its end, which the kernel reports, and every few seconds."""
     return tuple(
         ModuleCheck(CheckKind.SERVICE, unit.removesuffix(".service"), unit, interval_s=10.0, timeout_s=10.0, fall=1)
         for unit in services

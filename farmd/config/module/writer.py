@@ -162,14 +162,14 @@ def _text(value: object) -> str:
 
 def _rules(module: ModuleConfig) -> Iterator[tuple[ModuleRule, object]]:
     """Each rule once, with its VIP if it is not for all."""
-    told = set()
+    written = set()
     for rule in module.rules:
         key = (rule.protocol, rule.ports, rule.affinity)
         meant = [one.vip for one in module.rules if (one.protocol, one.ports, one.affinity) == key]
         if meant != list(module.vips):
             yield rule, rule.vip
-        elif key not in told:
-            told.add(key)
+        elif key not in written:
+            written.add(key)
             yield rule, None
 
 

@@ -57,10 +57,10 @@ MacPair = tuple[bytes, bytes]
 """A frame's destination and source MAC address."""
 
 
-def recall(config: FarmConfig, tell: Callable[[str], None] = lambda _: None) -> FarmConfig:
+def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -> FarmConfig:
     """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
 
-    `tell` gets a sentence if that farmd has left a note which cannot be read.
+    `report` gets a sentence if that farmd has left a note which cannot be read.
     """
     path = config.run_dir / _PLACE
     try:
@@ -69,7 +69,7 @@ def recall(config: FarmConfig, tell: Callable[[str], None] = lambda _: None) -> 
     except FileNotFoundError:
         pass  # The farm has not changed its address since this server's start.
     except (OSError, ValueError) as error:
-        tell(
+        report(
             f"{path} cannot be read: {reason(error)}. So farmd begins with the usual virtual MAC. "
             "If the farm uses the spare one, farmd finds that out within seconds"
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells by the kernel's reports whether this network namespace may have changed. That is much cheaper than a look."""
+"""Tells by the kernel's reports whether this network namespace may have changed. That is much cheaper than a poll."""
 
 from __future__ import annotations
 

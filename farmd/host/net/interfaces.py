@@ -42,8 +42,8 @@ def facts(wanted: Sequence[str] | Sequence[Address]) -> tuple[InterfaceFacts, ..
 def for_clients(config: ClusterConfig) -> tuple[str, ...]:
     """The interfaces that clients come by: those that farm.toml names, or the one with this member's first address.
 
-    A bridge or bond stands for its ports, unless farm.toml orders native mode, which only a port can have. Cheap enough
-    for every second. Raises KernelError if no interface has the address.
+    A bridge or bond stands for its ports, unless farm.toml asks for native mode, which only a port can have. Cheap
+    enough for every second. Raises KernelError if no interface has the address.
     """
     try:
         names = config.interfaces or (_with_address(config.me.addresses[0]),)

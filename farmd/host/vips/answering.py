@@ -56,8 +56,8 @@ class AnswerFault:
 class AnswerWatch:
     """Repairs what it can, and keeps the rest in `faults`."""
 
-    def __init__(self, run_dir: Path, tell: Callable[[str], None]) -> None:
-        """Goes on with what the last farmd has noted in `run_dir`. `tell` gets a sentence if that cannot be read."""
+    def __init__(self, run_dir: Path, report: Callable[[str], None]) -> None:
+        """Goes on with what the last farmd has noted in `run_dir`. `report` gets a sentence if that cannot be read."""
         self.faults: tuple[AnswerFault, ...] = ()
         """Those that have lasted."""
         self._since_s: dict[AnswerFault, float] = {}
@@ -77,7 +77,7 @@ class AnswerWatch:
         except FileNotFoundError:
             pass  # This is the first farmd since the server's start, or since it joined the farm.
         except (OSError, ValueError, TypeError) as error:
-            tell(
+            report(
                 f"{self._path} cannot be read: {reason(error)}. So farmd cannot report a route back to the clients "
                 "that was lost before this start of farmd. See `ip route`"
             )
@@ -120,7 +120,7 @@ class AnswerWatch:
     def _note(self) -> None:
         near, far = sorted(map(str, self._had_neighbours)), sorted(map(str, self._had_router))
         if (text := json.dumps([near, far, [one.text for one in self.faults]])) != self._noted:
-            with suppress(OSError):  # The next look tries again.
+            with suppress(OSError):  # The next poll tries again.
                 replace_file(self._path, text.encode())
                 self._noted = text
 

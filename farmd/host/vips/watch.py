@@ -2,7 +2,7 @@
 """Looks whether another program has changed this host's interfaces or the VIPs on lo.
 
 NetworkManager and networkd remove addresses that they do not know, netplan recreates interfaces, a bond gets another
-MAC address, a script sets all of sysctl again. A look is cheap enough for every second.
+MAC address, a script sets all of sysctl again. A poll is cheap enough for every second.
 """
 
 from __future__ import annotations

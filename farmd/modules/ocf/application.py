@@ -52,13 +52,13 @@ class ApplicationAgents:
     async def stop(self, *, again: bool) -> str:
         """Stop all in reverse order, or `again` those whose stop has failed; what went wrong, or ""."""
         agents, self._unstopped = self._unstopped if again else self._started()[::-1], []
-        troubles = []
+        failures = []
         for agent in agents:
             async with self._turn:
                 if not (end := await self._stop(agent)).is_good:
                     self._unstopped.append(agent)
-                    troubles.append(end.text)
-        return "; ".join(troubles)
+                    failures.append(end.text)
+        return "; ".join(failures)
 
     async def stop_stray(self, agent: OcfAgent, is_forbidden: Callable[[], bool]) -> AgentEnd | None:
         """Stop one that runs on a standby. None if this node has begun to take over meanwhile."""

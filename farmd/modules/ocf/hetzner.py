@@ -168,7 +168,7 @@ class _FloatingIp:
 
     def start(self) -> None:
         """Assign it, and wait until Hetzner has done so."""
-        ip, me = self._look()
+        ip, me = self._poll()
         if ip["server"] == me:
             return
         action = self._api.call("POST", f"/floating_ips/{ip['id']}/actions/assign", {"server": me})["action"]
@@ -183,7 +183,7 @@ class _FloatingIp:
 
     def monitor(self) -> None:
         """A probe also tries whether the token may write, by an update that changes nothing."""
-        ip, me = self._look()
+        ip, me = self._poll()
         if self.is_probe:
             try:
                 self._api.call("PUT", f"/floating_ips/{ip['id']}", {})
@@ -196,7 +196,7 @@ class _FloatingIp:
             where = "no server" if ip["server"] is None else f"server {ip['server']}"
             raise _AgentExit(_NOT_RUNNING, f"Hetzner routes {self._address} to {where}, and {self._name} is {me}")
 
-    def _look(self) -> tuple[Any, int]:
+    def _poll(self) -> tuple[Any, int]:
         """The floating IP as the API has it now, and this server's id."""
         try:
             ip_id, me = map(int, self._file.read_text().split())

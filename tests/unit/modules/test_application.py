@@ -155,7 +155,7 @@ def test_an_application_with_other_data_than_those_replicated_does_not_serve(
         return SimpleNamespace(main_pid=os.getpid())
 
     monkeypatch.setattr(systemd, "show", show)
-    monkeypatch.setattr(application, "_LOOKS_S", (0.0, 0.0))
+    monkeypatch.setattr(application, "_POLLS_S", (0.0, 0.0))
     (tmp_path / "link").symlink_to(Path.cwd())
     start = next(one for one in TRANSITIONS if one.source is ModuleState.WAIT and one.target is ModuleState.PRIM)
     wrong = f"db uses the directory {Path.cwd()} instead of the replicated {tmp_path}"

@@ -25,26 +25,26 @@ BROKEN = 'services = ["web"]\n[[check]]\nscript = "ask"\narguments = "d\'Arc"\na
 RUNNING = memory.ModuleMemory(boot=boot_id(), wanted=True, settled=True, services=("web",))
 
 
-def keeper_of(home, text):
+def supervisor_of(home, text):
     (home / "web" / "bin").mkdir(parents=True, exist_ok=True)
     quiet = lambda *_, **__: None  # noqa: E731
     outside = DaemonCalls(quiet, quiet, quiet, str, str, home / "api.sock")
     return ModuleSupervisor(parse_module(text, home / "web" / "module.toml"), home, outside)
 
 
-def ask(keeper):
-    return next((one for one in data_of(keeper, [])["checks"] if one["resource"] == "custom.ask"), {})
+def ask(supervisor):
+    return next((one for one in data_of(supervisor, [])["checks"] if one["resource"] == "custom.ask"), {})
 
 
 def test_a_check_that_cannot_be_built_fails(tmp_path, monkeypatch):
     units = Units(monkeypatch)
 
     async def story():
-        keeper = keeper_of(tmp_path, BROKEN.format("stop"))
-        await keeper.begin()
-        await until(lambda: bool(keeper.machine.trouble))
-        await end(keeper)
-        assert "no closing quotation" in keeper.machine.trouble
+        supervisor = supervisor_of(tmp_path, BROKEN.format("stop"))
+        await supervisor.begin()
+        await until(lambda: bool(supervisor.machine.trouble))
+        await end(supervisor)
+        assert "no closing quotation" in supervisor.machine.trouble
 
     asyncio.run(story())
     assert units.running == set()
@@ -55,12 +55,12 @@ def test_an_upgrade_does_not_stop_what_ran_without_that_check_and_a_person_can(t
     memory.save(tmp_path, RUNNING)
 
     async def story():
-        keeper = keeper_of(tmp_path, BROKEN.format("restart"))
-        await keeper.begin()
-        await until(lambda: ask(keeper).get("state") == "down" and bool(keeper.serving))
-        assert ("no closing quotation" in ask(keeper)["text"], keeper.state) == (True, "UP (Ready)")
-        keeper.order("stop")
-        await end(keeper)
+        supervisor = supervisor_of(tmp_path, BROKEN.format("restart"))
+        await supervisor.begin()
+        await until(lambda: ask(supervisor).get("state") == "down" and bool(supervisor.serving))
+        assert ("no closing quotation" in ask(supervisor)["text"], supervisor.state) == (True, "UP (Ready)")
+        supervisor.order("stop")
+        await end(supervisor)
 
     asyncio.run(story())
     assert units.running == set()
@@ -76,15 +76,15 @@ def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, mo
     monkeypatch.setattr(systemd, "override", refuse)
 
     async def story():
-        keeper = keeper_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
+        supervisor = supervisor_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
         with pytest.raises(KernelError):
-            await keeper.begin()
-        keeper.wait_reason = "it refuses the setting"
-        keeper.order("stop")
-        assert keeper.standing[0] is not ModuleState.STOP
-        await keeper.begin()
-        await end(keeper)
-        assert keeper.standing[0] is ModuleState.STOP
+            await supervisor.begin()
+        supervisor.wait_reason = "it refuses the setting"
+        supervisor.order("stop")
+        assert supervisor.standing[0] is not ModuleState.STOP
+        await supervisor.begin()
+        await end(supervisor)
+        assert supervisor.standing[0] is ModuleState.STOP
 
     asyncio.run(story())
     assert units.running == set()
@@ -109,17 +109,17 @@ class Standby:
         monkeypatch.setattr(ScriptRunner, "run", run)
 
     async def start_farmd(self):
-        keeper = keeper_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
+        supervisor = supervisor_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
         second = ModuleState.SECOND, Readiness.READY
-        keeper.elsewhere = SimpleNamespace(
+        supervisor.elsewhere = SimpleNamespace(
             wait_reason=WaitReason(""), standing=lambda *own: second if own[0] is ModuleState.WAIT else own
         )
-        await keeper.begin()
-        await rest(keeper)
+        await supervisor.begin()
+        await rest(supervisor)
         for _ in range(2):
-            keeper.note_others(can=True)
+            supervisor.note_others(can=True)
             await asyncio.sleep(0)
-        return keeper
+        return supervisor
 
 
 @pytest.mark.parametrize("hangs", [False, True])
@@ -127,9 +127,9 @@ def test_the_standby_runs_its_scripts_and_a_takeover_does_not_wait_for_the_start
     node = Standby(tmp_path, monkeypatch, hangs)
 
     async def story():
-        keeper = await node.start_farmd()
-        keeper.allow(True, at_once=False)
-        await end(keeper)
+        supervisor = await node.start_farmd()
+        supervisor.allow(True, at_once=False)
+        await end(supervisor)
 
     asyncio.run(story())
     assert node.killed.is_set() is hangs
@@ -148,10 +148,10 @@ def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tmp_path
     async def story():
         await end(await node.start_farmd())
         node.ran.clear()
-        keeper = await node.start_farmd()
-        assert (node.ran, keeper.state) == ([], "SECOND (Ready)")
-        keeper.order("stop")
-        await end(keeper)
+        supervisor = await node.start_farmd()
+        assert (node.ran, supervisor.state) == ([], "SECOND (Ready)")
+        supervisor.order("stop")
+        await end(supervisor)
 
     asyncio.run(story())
     assert node.ran == ["stop_second SECOND STOP stop", "stop_second force SECOND STOP stop"]

@@ -319,9 +319,9 @@ def test_why_a_module_was_stopped_for_good_outlives_farmd(tmp_path: Path) -> Non
         lambda *_: None, lambda *_: None, lambda *_, **__: None, lambda _: "", str, tmp_path / "api.sock"
     )
 
-    keeper = ModuleSupervisor(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside)
+    supervisor = ModuleSupervisor(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside)
 
-    assert keeper.machine.trouble == "the disk is full"
+    assert supervisor.machine.trouble == "the disk is full"
 
 
 def test_the_scripts_of_a_new_version_run_once_also_while_the_module_is_stopped(
@@ -358,13 +358,13 @@ def test_a_restart_of_farmd_stops_nothing_where_nothing_ran(tmp_path: Path) -> N
     )
 
     async def run() -> ModuleSupervisor:
-        keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
-        keeper.subscribe(changed.set)
-        await keeper.begin()
-        while keeper.machine.busy is not None:
+        supervisor, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
+        supervisor.subscribe(changed.set)
+        await supervisor.begin()
+        while supervisor.machine.busy is not None:
             changed.clear()
             await changed.wait()
-        return keeper
+        return supervisor
 
     assert asyncio.run(run()).machine.state is ModuleState.WAIT
     assert asyncio.run(run()).machine.state is ModuleState.WAIT
@@ -385,19 +385,19 @@ def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkey
     )
 
     async def run() -> ModuleSupervisor:
-        keeper = ModuleSupervisor(parse_module(text, tmp_path / "db/module.toml"), tmp_path / "state", outside)
+        supervisor = ModuleSupervisor(parse_module(text, tmp_path / "db/module.toml"), tmp_path / "state", outside)
         changed = asyncio.Event()
-        keeper.subscribe(changed.set)
-        await keeper.begin()
-        keeper.note_others(can=False)
-        keeper.allow(True, at_once=False)
-        while keeper.machine.state is not ModuleState.PRIM or keeper.machine.busy is not None:
+        supervisor.subscribe(changed.set)
+        await supervisor.begin()
+        supervisor.note_others(can=False)
+        supervisor.allow(True, at_once=False)
+        while supervisor.machine.state is not ModuleState.PRIM or supervisor.machine.busy is not None:
             changed.clear()
             if told.count("module.stopstart") == 3:
                 (tmp_path / "on").touch()
             await changed.wait()
-        keeper.end()
-        return keeper
+        supervisor.end()
+        return supervisor
 
     assert asyncio.run(run()).machine.serves
     assert "module.gave_up" not in told
@@ -418,26 +418,26 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
     )
 
     async def settled() -> ModuleSupervisor:
-        keeper, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
-        keeper.subscribe(changed.set)
-        await keeper.begin()
-        while keeper.machine.busy is not None:
+        supervisor, changed = ModuleSupervisor(module, tmp_path / "state", outside), asyncio.Event()
+        supervisor.subscribe(changed.set)
+        await supervisor.begin()
+        while supervisor.machine.busy is not None:
             changed.clear()
             await changed.wait()
-        return keeper
+        return supervisor
 
     async def story() -> None:
-        keeper = await settled()
-        keeper.pause(True)
-        keeper = await settled()  # farmd starts again, and still knows.
-        keeper.checks.set("custom.queue", ResourceState.DOWN)
-        assert (keeper.is_paused, "module.restart" in told) == (True, False)
+        supervisor = await settled()
+        supervisor.pause(True)
+        supervisor = await settled()  # farmd starts again, and still knows.
+        supervisor.checks.set("custom.queue", ResourceState.DOWN)
+        assert (supervisor.is_paused, "module.restart" in told) == (True, False)
         with pytest.raises(Refused):
-            keeper.order("restart", "a script wants it")
-        keeper.pause(False)
+            supervisor.order("restart", "a script wants it")
+        supervisor.pause(False)
         assert told[-1] == "module.restart"
 
-        keeper.set_at_boot(BootPolicy.OFF)
+        supervisor.set_at_boot(BootPolicy.OFF)
         monkeypatch.setattr(memory, "boot_id", lambda: "the next boot")
         assert (await settled()).machine.state is ModuleState.STOP
         (await settled()).set_at_boot(BootPolicy.AUTO)

@@ -45,12 +45,12 @@ class Bench:
     async def farmd(self, *agents: str):
         text = f'environment.HA_RSCTMP = "{self.run}"\n' + "".join(f"[[ocf]]\n{one}\n" for one in agents)
         outside = DaemonCalls(self._emit, lambda *_: None, lambda *_, **__: None, OtherModule, str, Path(), "node7")
-        keeper = ModuleSupervisor(parse_module(text, self.folder / "shop/module.toml"), self.folder, outside)
-        await keeper.begin()
+        supervisor = ModuleSupervisor(parse_module(text, self.folder / "shop/module.toml"), self.folder, outside)
+        await supervisor.begin()
         try:
-            yield keeper
+            yield supervisor
         finally:
-            keeper.end()
+            supervisor.end()
 
     def _emit(self, kind, text, cause="", more=None) -> None:
         self.events.append((kind, text))
@@ -78,9 +78,9 @@ async def until(condition) -> None:
             await asyncio.sleep(0.01)
 
 
-async def stop(keeper: ModuleSupervisor) -> None:
-    keeper.order("stop")
-    await until(lambda: not keeper.machine.runs and keeper.machine.busy is None)
+async def stop(supervisor: ModuleSupervisor) -> None:
+    supervisor.order("stop")
+    await until(lambda: not supervisor.machine.runs and supervisor.machine.busy is None)
 
 
 def own(name: str, parameters: str = "", more: str = "") -> str:
@@ -92,14 +92,14 @@ def test_debians_agents_are_started_watched_restarted_and_stopped(bench: Bench) 
 
     async def story() -> None:
         symlink = f'agent = "symlink"\nparameters = {{ link = "{link}", target = "{state}" }}'
-        async with bench.farmd('agent = "Dummy"\ninterval = "100ms"', symlink) as keeper:
-            await until(lambda: keeper.serving)
+        async with bench.farmd('agent = "Dummy"\ninterval = "100ms"', symlink) as supervisor:
+            await until(lambda: supervisor.serving)
             assert link.is_symlink()
             state.unlink()
-            await until(lambda: bench.told("module.restart") and keeper.serving)
+            await until(lambda: bench.told("module.restart") and supervisor.serving)
             assert bench.told("module.restart")[0].endswith("status 7 (not running): No process state file found")
             assert state.exists()
-            await stop(keeper)
+            await stop(supervisor)
         assert not link.is_symlink()
         assert not state.exists()
 
@@ -109,9 +109,9 @@ def test_debians_agents_are_started_watched_restarted_and_stopped(bench: Bench) 
 def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Bench) -> None:
     async def story() -> None:
         for word, more in (("old", ""), ("old", 'interval = "1m"'), ("new", "")):
-            async with bench.farmd(own("a"), own("b", f'word = "{word}"', more)) as keeper:
-                await until(lambda: keeper.serving)
-                will = keeper.last_will()
+            async with bench.farmd(own("a"), own("b", f'word = "{word}"', more)) as supervisor:
+                await until(lambda: supervisor.serving)
+                will = supervisor.last_will()
         await asyncio.to_thread(subprocess.run, ["sh", "-c", will], check=True)
 
     asyncio.run(story())
@@ -133,9 +133,9 @@ def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Ben
 )
 def test_a_failed_start_ends_the_row_and_says_why(bench: Bench, on_start: str, more: str, words: str) -> None:
     async def story() -> None:
-        async with bench.farmd(own("a", f'on_start = "{on_start}"', more), own("b")) as keeper:
+        async with bench.farmd(own("a", f'on_start = "{on_start}"', more), own("b")) as supervisor:
             await until(lambda: bench.told("module.stopstart"))
-            await stop(keeper)
+            await stop(supervisor)
 
     asyncio.run(story())
     assert bench.told("module.stopstart")[0].endswith(words)
@@ -145,11 +145,11 @@ def test_a_failed_start_ends_the_row_and_says_why(bench: Bench, on_start: str, m
 def test_a_daemon_outlives_its_start_and_is_killed_if_its_stop_fails(bench: Bench) -> None:
     async def story() -> None:
         parameters = 'on_start = "sleep 600 &", on_monitor = "exit 190", on_stop = "exit 1"'
-        async with bench.farmd(own("a"), own("b", parameters)) as keeper:
-            await until(lambda: keeper.serving)
-            assert len(keeper.scripts.group.processes()) == 1
-            await stop(keeper)
-            assert keeper.scripts.group.processes() == []
+        async with bench.farmd(own("a"), own("b", parameters)) as supervisor:
+            await until(lambda: supervisor.serving)
+            assert len(supervisor.scripts.group.processes()) == 1
+            await stop(supervisor)
+            assert supervisor.scripts.group.processes() == []
 
     asyncio.run(story())
     assert bench.calls()[2:] == ["stop shop-b", "stop shop-a", "stop shop-b"]
@@ -161,9 +161,9 @@ def test_only_the_agent_sees_a_secret(bench: Bench) -> None:
     parameters = f'on_start = "{say}; cat /proc/[0-9]*/cmdline >$HA_RSCTMP/argv", on_monitor = "{say}; exit 1"'
 
     async def story() -> str:
-        async with bench.farmd(own("a", parameters, f'action = "stop"\nsecret_files.word = "{file}"')) as keeper:
-            await until(lambda: bench.told("module.stopped") and keeper.machine.busy is None)
-            return "".join(log.read_text() for log in keeper.scripts.logs.iterdir())
+        async with bench.farmd(own("a", parameters, f'action = "stop"\nsecret_files.word = "{file}"')) as supervisor:
+            await until(lambda: bench.told("module.stopped") and supervisor.machine.busy is None)
+            return "".join(log.read_text() for log in supervisor.scripts.logs.iterdir())
 
     logs = asyncio.run(story())
     assert bench.calls()[0] == "start shop-a hun$ter '2"

@@ -95,7 +95,7 @@ class Job:
         config = replace(farms.config(folder), groups=(Group(0, "job"),))
         self.machine = ModuleMachine(ModuleMode.LIGHT, LoopCounter(3, 60.0))
         self.cleared = 0
-        self.keeper = SimpleNamespace(
+        self.supervisor = SimpleNamespace(
             config=ModuleConfig("job", folder, ModuleMode.LIGHT, **settings),
             scripts=SimpleNamespace(has=lambda _: True),
             hook_scripts=None,
@@ -113,8 +113,8 @@ class Job:
             last_will=lambda: "end it" if self.machine.runs else "",
         )
         engine = FakeEngine(ask=self._ask)
-        keeper, supervisor = cast(ModuleSupervisor, self.keeper), cast(EngineSupervisor, engine)
-        self.module = LightModule(config, keeper, supervisor, lambda *_: None)
+        supervisor = cast(ModuleSupervisor, self.supervisor)
+        self.module = LightModule(config, supervisor, cast(EngineSupervisor, engine), lambda *_: None)
         self.weights = dict.fromkeys(farms.NODES, 0)
         self.hinders = False
 
@@ -145,11 +145,11 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     assert job.poll() == {NodeId(0)}
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
-    job.keeper.serving = True
+    job.supervisor.serving = True
     assert job.poll() == {NodeId(0)}
 
     job.machine.stop()
-    job.keeper.serving = False
+    job.supervisor.serving = False
     assert job.poll() == {NodeId(0)}
     assert job.hinders
     job.machine.finished("", 0.0)
@@ -239,12 +239,12 @@ def test_a_job_that_systemd_has_started_ends_where_another_node_runs_it() -> Non
 def test_others_do_not_wait_for_a_node_on_which_it_begins_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a boot the module may wait there for minutes."""
     job = Job()
-    job.keeper.has_begun = False
+    job.supervisor.has_begun = False
     job.poll()
     assert not job.hinders  # farmd was restarted.
     monkeypatch.setattr(light, "_BEGINS_S", -1.0)
     job = Job()
-    job.keeper.has_begun = False
+    job.supervisor.has_begun = False
     job.poll()
     assert job.hinders
 

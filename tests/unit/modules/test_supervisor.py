@@ -75,7 +75,7 @@ class Units:
 
 @pytest.fixture
 def make(tmp_path: Path) -> Callable[[str], ModuleSupervisor]:
-    """A keeper of the module `web`, as each farmd makes one."""
+    """A supervisor of the module `web`, as each farmd makes one."""
 
     def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
         EventLog(tmp_path).append(kind, text, {"module": "web", "cause": cause, **(more or {})})
@@ -90,18 +90,18 @@ def decided(folder: Path) -> list[DecisionData]:
     return decisions(EventLog(folder).since(0, 100)).get("web", [])
 
 
-async def rest(keeper: ModuleSupervisor) -> None:
+async def rest(supervisor: ModuleSupervisor) -> None:
     """Until no script runs."""
     changed = asyncio.Event()
-    keeper.subscribe(changed.set)
-    while keeper.machine.busy is not None:
+    supervisor.subscribe(changed.set)
+    while supervisor.machine.busy is not None:
         changed.clear()
         await changed.wait()
 
 
-async def end(keeper: ModuleSupervisor) -> None:
-    await rest(keeper)
-    keeper.end()
+async def end(supervisor: ModuleSupervisor) -> None:
+    await rest(supervisor)
+    supervisor.end()
 
 
 def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
@@ -111,10 +111,10 @@ def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
     memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
 
     async def story() -> None:
-        keeper = make('services = ["cache", "nginx"]')
-        await keeper.begin()
-        await end(keeper)
-        assert (keeper.machine.state, keeper.machine.trouble) == (ModuleState.STOP, "the disk is full")
+        supervisor = make('services = ["cache", "nginx"]')
+        await supervisor.begin()
+        await end(supervisor)
+        assert (supervisor.machine.state, supervisor.machine.trouble) == (ModuleState.STOP, "the disk is full")
 
     asyncio.run(story())
     assert units.running == set()
@@ -127,9 +127,9 @@ def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
 
     async def story() -> None:
         for _ in range(2):
-            keeper = make('services = ["nginx"]')
-            await keeper.begin()
-            await end(keeper)
+            supervisor = make('services = ["nginx"]')
+            await supervisor.begin()
+            await end(supervisor)
             units.running.clear()
 
     asyncio.run(story())
@@ -145,9 +145,9 @@ def test_another_service_takes_the_place_of_the_one_before(
 
     async def story() -> None:
         for services in ('["cache", "nginx"]', '["cache", "apache2"]'):
-            keeper = make(f"services = {services}")
-            await keeper.begin()
-            await end(keeper)
+            supervisor = make(f"services = {services}")
+            await supervisor.begin()
+            await end(supervisor)
 
     asyncio.run(story())
     assert units.running == {"cache", "apache2"}
@@ -162,11 +162,11 @@ def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
     memory.save(tmp_path, replace(stopped, trouble=trouble))
 
     async def story() -> None:
-        keeper = make('services = ["nginx"]')
+        supervisor = make('services = ["nginx"]')
         (tmp_path / "web" / "module.toml").write_text("services = ['nginx']")
-        await keeper.begin()
-        await end(keeper)
-        assert keeper.machine.trouble == ""
+        await supervisor.begin()
+        await end(supervisor)
+        assert supervisor.machine.trouble == ""
 
     asyncio.run(story())
     assert ("nginx" in units.running) is runs
@@ -189,31 +189,31 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
 
     async def begin(version: str) -> ModuleSupervisor:
         script.write_text(version)
-        keeper = make(f'{MODES[mode]}\nservices = ["db"]')
-        await keeper.begin()
-        keeper.note_others(can=False)
-        keeper.allow(True, at_once=False)
-        await rest(keeper)
-        return keeper
+        supervisor = make(f'{MODES[mode]}\nservices = ["db"]')
+        await supervisor.begin()
+        supervisor.note_others(can=False)
+        supervisor.allow(True, at_once=False)
+        await rest(supervisor)
+        return supervisor
 
     async def story() -> None:
-        keeper = await begin("good")
+        supervisor = await begin("good")
         if was == "stopped":
-            keeper.order("stop")
-        await end(keeper)
+            supervisor.order("stop")
+        await end(supervisor)
         if was == "rebooted":
             units.running.clear()
             memory.save(tmp_path, replace(memory.load(tmp_path), boot="the boot before"))
 
-        keeper = await begin("bad")
-        assert data_of(keeper, [])["trouble"].startswith("is not configured: ")
-        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was == "running"] * 3
-        await end(keeper)
+        supervisor = await begin("bad")
+        assert data_of(supervisor, [])["trouble"].startswith("is not configured: ")
+        assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was == "running"] * 3
+        await end(supervisor)
 
-        keeper = await begin("good")
-        assert data_of(keeper, [])["trouble"] == ""
-        assert [keeper.machine.wanted, keeper.machine.runs, "db" in units.running] == [was != "stopped"] * 3
-        await end(keeper)
+        supervisor = await begin("good")
+        assert data_of(supervisor, [])["trouble"] == ""
+        assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was != "stopped"] * 3
+        await end(supervisor)
 
     monkeypatch.setattr(ScriptRunner, "run", run)
     asyncio.run(story())
@@ -227,13 +227,13 @@ def test_farmd_remembers_in_which_boot_the_application_ran_here(
     Units(monkeypatch, *running)
 
     async def story() -> None:
-        keeper = make(f'{MODES["mirror"]}\nservices = ["db"]')
-        await keeper.begin()
-        await rest(keeper)
-        await keeper.stop_strays()
+        supervisor = make(f'{MODES["mirror"]}\nservices = ["db"]')
+        await supervisor.begin()
+        await rest(supervisor)
+        await supervisor.stop_strays()
         assert (memory.load(tmp_path).displaced_in, memory.load(tmp_path).ran_in) == (boot_id() if running else "", "")
-        keeper.allow(True, at_once=False)
-        await end(keeper)
+        supervisor.allow(True, at_once=False)
+        await end(supervisor)
 
     asyncio.run(story())
     assert memory.load(tmp_path).ran_in == boot_id()
@@ -249,11 +249,11 @@ def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
 
     async def story() -> None:
         for _ in range(2):
-            keeper = make('services = ["nginx"]')
-            await keeper.begin()
-            seen.append(keeper.since)
-            await end(keeper)
-            seen.append(keeper.since)
+            supervisor = make('services = ["nginx"]')
+            await supervisor.begin()
+            seen.append(supervisor.since)
+            await end(supervisor)
+            seen.append(supervisor.since)
 
     asyncio.run(story())
     assert seen == ["09:00", "11:00", "11:00", "11:00"], "it waits first, and then starts"
@@ -271,13 +271,13 @@ def test_an_order_counts_while_the_module_waits_after_a_boot(
     memory.save(tmp_path, ModuleMemory(boot="the one before", wanted=True, rests=True))
 
     async def story() -> None:
-        keeper = make('services = ["nginx"]\nboot_delay = "1h"')
-        begins = asyncio.create_task(keeper.begin())
+        supervisor = make('services = ["nginx"]\nboot_delay = "1h"')
+        begins = asyncio.create_task(supervisor.begin())
         await asyncio.sleep(0)
-        keeper.order(order)
+        supervisor.order(order)
         await begins
-        await end(keeper)
-        assert keeper.machine.state is state
+        await end(supervisor)
+        assert supervisor.machine.state is state
 
     asyncio.run(story())
     assert units.running == ({"nginx"} if order == "start" else set())
@@ -296,10 +296,10 @@ def test_a_file_that_only_scripts_may_read_hinders_nothing(
     monkeypatch.setattr(Path, "read_bytes", read_bytes)
 
     async def story() -> None:
-        keeper = make('services = ["nginx"]')
-        await keeper.begin()
-        await end(keeper)
-        assert keeper.machine.state is ModuleState.UP
+        supervisor = make('services = ["nginx"]')
+        await supervisor.begin()
+        await end(supervisor)
+        assert supervisor.machine.state is ModuleState.UP
 
     asyncio.run(story())
 
@@ -307,20 +307,20 @@ def test_a_file_that_only_scripts_may_read_hinders_nothing(
 def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "_AGAIN_S", 0.0)
     tries = [ValueError("a fault"), FarmError("systemd", "it is busy", "Wait"), None]
-    keeper = cast(
+    supervisor = cast(
         ModuleSupervisor, SimpleNamespace(config=SimpleNamespace(name="web"), has_begun=False, wait_reason="")
     )
     told: list[str] = []
     obstacles: list[str] = []
 
     async def begin() -> None:
-        obstacles.append(keeper.wait_reason)
+        obstacles.append(supervisor.wait_reason)
         if (error := tries.pop(0)) is not None:
             raise error
 
     host = cast(ModuleManager, SimpleNamespace(_emit_about=lambda name, kind, text, **_: told.append(text)))
-    asyncio.run(ModuleManager._insist(host, keeper, begin))
-    assert (tries, len(told), keeper.wait_reason) == ([], 2, "")
+    asyncio.run(ModuleManager._insist(host, supervisor, begin))
+    assert (tries, len(told), supervisor.wait_reason) == ([], 2, "")
     assert ["a fault" in text for text in obstacles] == [False, True, False]
 
 
@@ -336,10 +336,10 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
 
     async def story() -> None:
         memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=True, settled=True))
-        keeper = make('services = ["nginx"]')
-        await keeper.begin()
-        keeper.order("stop")
-        await end(keeper)
+        supervisor = make('services = ["nginx"]')
+        await supervisor.begin()
+        supervisor.order("stop")
+        await end(supervisor)
 
     asyncio.run(story())
     assert units.running == set()
@@ -365,22 +365,22 @@ def test_what_a_restart_starts_without_its_files_is_killed(
         hung.extend({unit} & units.running)
 
     async def story() -> None:
-        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
 
         async def start(unit: str, timeout_s: float | None = None) -> None:
-            keeper.allow(False, at_once=True)
+            supervisor.allow(False, at_once=True)
             await asyncio.sleep(0.01)
             units.running.add(unit)
 
-        await keeper.begin()
-        keeper.allow(True, at_once=False)
-        await rest(keeper)
+        await supervisor.begin()
+        supervisor.allow(True, at_once=False)
+        await rest(supervisor)
         units.running.clear()
         monkeypatch.setattr(systemd, "start", start)
         monkeypatch.setattr(systemd, "stop", stop)
-        keeper.order("restart")
-        await end(keeper)
-        assert keeper.machine.state is ModuleState.WAIT
+        supervisor.order("restart")
+        await end(supervisor)
+        assert supervisor.machine.state is ModuleState.WAIT
 
     asyncio.run(story())
     assert (units.running, hung) == (set(), [])
@@ -392,10 +392,10 @@ def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
     Units(monkeypatch)
 
     async def story() -> None:
-        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
-        await keeper.begin()
-        keeper.allow(True, at_once=False)
-        await rest(keeper)
+        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await supervisor.begin()
+        supervisor.allow(True, at_once=False)
+        await rest(supervisor)
         begun, ended = asyncio.Event(), asyncio.Event()
 
         async def stop(unit: str, timeout_s: float) -> None:
@@ -403,16 +403,16 @@ def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
             await ended.wait()
 
         monkeypatch.setattr(systemd, "stop", stop)
-        keeper.allow(False, at_once=False)
+        supervisor.allow(False, at_once=False)
         await begun.wait()
-        assert keeper.waits_for.why == ""
+        assert supervisor.waits_for.why == ""
         monkeypatch.setattr("farmd.modules.application._SLOW_S", 0)
-        (found,) = module_problems([data_of(keeper, [])])
+        (found,) = module_problems([data_of(supervisor, [])])
         assert found["text"] == "module web waits: vm has not stopped yet. farmd kills it 300 s after the stop began"
         assert "`farmctl module forcestop web`" in found["next_step"]
         ended.set()
-        await end(keeper)
-        assert keeper.waits_for.why == ""
+        await end(supervisor)
+        assert supervisor.waits_for.why == ""
 
     asyncio.run(asyncio.wait_for(story(), 20))
 
@@ -424,10 +424,10 @@ def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_on
     Units(monkeypatch)
 
     async def story() -> None:
-        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
-        await keeper.begin()
-        keeper.allow(True, at_once=False)
-        await rest(keeper)
+        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+        await supervisor.begin()
+        supervisor.allow(True, at_once=False)
+        await rest(supervisor)
         killed = asyncio.Event()
         kill = AsyncMock(side_effect=lambda _: killed.set())
 
@@ -436,12 +436,12 @@ def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_on
 
         monkeypatch.setattr(systemd, "kill", kill)
         monkeypatch.setattr(systemd, "stop", stop)
-        keeper.allow(False, at_once=False)
+        supervisor.allow(False, at_once=False)
         await asyncio.sleep(0.01)
         for _ in range(3):
-            keeper.allow(False, at_once=True)
-        await asyncio.wait_for(end(keeper), 20)
-        assert (keeper.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
+            supervisor.allow(False, at_once=True)
+        await asyncio.wait_for(end(supervisor), 20)
+        assert (supervisor.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
 
     asyncio.run(story())
 
@@ -455,17 +455,17 @@ def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
         killed.extend({unit} & units.running)
 
     async def story() -> None:
-        keeper = make('services = ["cache"]')
-        await keeper.begin()
-        await rest(keeper)
-        keeper.order("stop")
-        await rest(keeper)
-        keeper.order("forcestop")
+        supervisor = make('services = ["cache"]')
+        await supervisor.begin()
+        await rest(supervisor)
+        supervisor.order("stop")
+        await rest(supervisor)
+        supervisor.order("forcestop")
         await asyncio.sleep(0.1)
         units.running.add("cache")
         monkeypatch.setattr(systemd, "kill", kill)
-        keeper.order("start")
-        await end(keeper)
+        supervisor.order("start")
+        await end(supervisor)
 
     asyncio.run(story())
     assert killed == []
@@ -493,16 +493,16 @@ def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
         raise FarmError(unit, "it does not start", "")
 
     async def story() -> None:
-        keeper = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
-        await keeper.begin()
-        await rest(keeper)
-        keeper.checks.set("custom.a", ResourceState.DOWN)
-        await rest(keeper)
+        supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
+        await supervisor.begin()
+        await rest(supervisor)
+        supervisor.checks.set("custom.a", ResourceState.DOWN)
+        await rest(supervisor)
         monkeypatch.setattr(systemd, "start", refuse)
-        keeper.checks.set("custom.a", ResourceState.UP)
-        await rest(keeper)
+        supervisor.checks.set("custom.a", ResourceState.UP)
+        await rest(supervisor)
         monkeypatch.setattr(systemd, "start", units.start)
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
     waits, fails = decided(tmp_path)[:2]
@@ -524,13 +524,13 @@ def test_what_a_module_waits_for_is_told_as_it_is(
         return OtherModule(last)
 
     async def story() -> None:
-        keeper = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')
-        keeper.checks._outside = replace(keeper.checks._outside, module_state=state)
-        await keeper.begin()
+        supervisor = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')
+        supervisor.checks._outside = replace(supervisor.checks._outside, module_state=state)
+        await supervisor.begin()
         async with asyncio.timeout(10):
-            while keeper.waits_for.why != "module db is STOP (NotReady)":  # noqa: ASYNC110 - see `until` in test_checks
+            while supervisor.waits_for.why != "module db is STOP (NotReady)":  # noqa: ASYNC110 - see `until` in test_checks
                 await asyncio.sleep(0.01)
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -542,18 +542,20 @@ def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
     units = Units(monkeypatch)
 
     async def story() -> None:
-        keeper = make("""services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """)
-        keeper.hand_over = lambda: is_ready
-        await keeper.begin()
-        keeper.checks.set("custom.a", ResourceState.DOWN)
-        await rest(keeper)
+        supervisor = make(
+            """services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """
+        )
+        supervisor.hand_over = lambda: is_ready
+        await supervisor.begin()
+        supervisor.checks.set("custom.a", ResourceState.DOWN)
+        await rest(supervisor)
         assert not decided(tmp_path)
-        keeper.set_remote({"cluster()": ResourceState.UP})
+        supervisor.set_remote({"cluster()": ResourceState.UP})
         (decision,) = decided(tmp_path)
         assert (decision["action"], decision["rule"]) == ("hands over" if is_ready else "stopstart", "x")
         assert decision["resources"] == {"custom.a": "down", "cluster()": "up"}
         assert units.running == {"db"}
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -593,12 +595,12 @@ def test_rules_see_the_other_node() -> None:
 
 
 def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupervisor], tmp_path: Path) -> None:
-    keeper, others = make('services = ["nginx"]'), MagicMock()
-    keeper.elsewhere, keeper.has_begun = others, True
+    supervisor, others = make('services = ["nginx"]'), MagicMock()
+    supervisor.elsewhere, supervisor.has_begun = others, True
     catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
     for standing in (catching_up, catching_up, ready, ready, (ModuleState.WAIT, Readiness.NOT_READY), ready):
         others.standing.return_value = standing
-        keeper.note_others(can=keeper.machine.others_can)
+        supervisor.note_others(can=supervisor.machine.others_can)
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
     assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
 
@@ -611,8 +613,8 @@ def test_the_fence_asks_again_if_systemd_has_failed(
     monkeypatch.setattr(systemd, "show", show)
 
     async def story() -> None:
-        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
-        fence = ApplicationFence(farms.config(), [keeper], lambda _: None)
+        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        fence = ApplicationFence(farms.config(), [supervisor], lambda _: None)
         for _ in range(3):
             await fence.programs()
 
@@ -627,28 +629,28 @@ def test_the_fence_knows_farmd_and_when_a_database_starts(
     Units(monkeypatch)
 
     async def story() -> None:
-        keeper = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
         farm = farms.config()
         farm = replace(farm, groups=(farm.groups[0], replace(farm.groups[1], name="web")))
-        fence = ApplicationFence(farm, [keeper], lambda _: None)
+        fence = ApplicationFence(farm, [supervisor], lambda _: None)
         assert (await fence.programs()).daemon
         assert not (await ApplicationFence(farm, [], lambda _: None).programs()).daemon
         assert not (await fence.programs()).starting, "an old primary's database may run"
 
-        await keeper.begin()
-        await rest(keeper)
-        keeper.allow(True, at_once=False)
+        await supervisor.begin()
+        await rest(supervisor)
+        supervisor.allow(True, at_once=False)
         assert (await fence.programs()).starting == {1}
-        await rest(keeper)
+        await rest(supervisor)
         async with asyncio.timeout(20):
-            while not keeper.serving:  # noqa: ASYNC110 - its check looks
+            while not supervisor.serving:  # noqa: ASYNC110 - its check looks
                 await asyncio.sleep(0.01)
         assert not (await fence.programs()).starting
 
-        keeper.allow(False, at_once=False)
-        assert keeper.machine.runs
+        supervisor.allow(False, at_once=False)
+        assert supervisor.machine.runs
         assert not (await fence.programs()).starting, "it runs on beside the other node's database"
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -672,14 +674,14 @@ def test_starts_that_a_lack_prevents_do_not_count(
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
 
     async def story() -> None:
-        keeper = make('services = ["nginx"]')
-        keeper.hand_over = hand_over = MagicMock(return_value=False)
-        await keeper.begin()
-        assert await until(lambda: keeper.machine.gave_up or keeper.machine.serves)
-        assert keeper.machine.gave_up is gives_up
-        assert keeper.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
+        supervisor = make('services = ["nginx"]')
+        supervisor.hand_over = hand_over = MagicMock(return_value=False)
+        await supervisor.begin()
+        assert await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
+        assert supervisor.machine.gave_up is gives_up
+        assert supervisor.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
         assert hand_over.called is not gives_up
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -693,8 +695,8 @@ def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
 CACHE_CHECK = 'services = ["nginx"]\n[[check]]\nname = "cache"\nservice = "{}"\ninterval = "100ms"\nfall = 1\n'
 
 
-async def cache_is(keeper: ModuleSupervisor, state: ResourceState) -> None:
-    await until(lambda: keeper.checks.states() == {"service.nginx": ResourceState.UP, "service.cache": state})
+async def cache_is(supervisor: ModuleSupervisor, state: ResourceState) -> None:
+    await until(lambda: supervisor.checks.states() == {"service.nginx": ResourceState.UP, "service.cache": state})
 
 
 @pytest.mark.parametrize("first", ['services = ["nginx"]', CACHE_CHECK.format("redis")], ids=["added", "changed"])
@@ -711,28 +713,28 @@ def test_a_new_check_is_only_reported_until_it_has_passed_once(
     units, mistaken = Units(monkeypatch, "redis"), CACHE_CHECK.format("rebis") + more
 
     async def begun(text: str) -> ModuleSupervisor:
-        keeper = make(text)
-        keeper.machine.allowed = not is_standby
-        await keeper.begin()
-        return keeper
+        supervisor = make(text)
+        supervisor.machine.allowed = not is_standby
+        await supervisor.begin()
+        return supervisor
 
     async def story() -> None:
         await end(await begun(first))
         await end(await begun(mistaken))
-        keeper = await begun(mistaken)
-        keeper.allow(True, at_once=False)
-        await cache_is(keeper, ResourceState.DOWN)
-        (problem,) = module_problems([data_of(keeper, [])])
-        assert (keeper.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
+        supervisor = await begun(mistaken)
+        supervisor.allow(True, at_once=False)
+        await cache_is(supervisor, ResourceState.DOWN)
+        (problem,) = module_problems([data_of(supervisor, [])])
+        assert (supervisor.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
         assert "service.cache that has never passed: rebis" in problem["text"]
 
         units.running.add("rebis")
-        await cache_is(keeper, ResourceState.UP)
-        await end(keeper)
+        await cache_is(supervisor, ResourceState.UP)
+        await end(supervisor)
         units.running.remove("rebis")
-        keeper = await begun(mistaken)
+        supervisor = await begun(mistaken)
         await until(lambda: bool(decided(tmp_path)))
-        await end(keeper)
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -755,11 +757,11 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
 
     async def story() -> None:
-        keeper = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
-        keeper.machine.others_can = False
-        await keeper.begin()
-        await until(lambda: bool(keeper.serving))
-        await end(keeper)
+        supervisor = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
+        supervisor.machine.others_can = False
+        await supervisor.begin()
+        await until(lambda: bool(supervisor.serving))
+        await end(supervisor)
 
     asyncio.run(story())
 
@@ -767,8 +769,8 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
 @pytest.mark.parametrize("takeover", ["auto", "manual"])
 def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleSupervisor], takeover: str) -> None:
     async def story() -> None:
-        keeper = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
-        assert data_of(keeper, [])["takeover"] == takeover
+        supervisor = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
+        assert data_of(supervisor, [])["takeover"] == takeover
 
     asyncio.run(story())
 
@@ -781,16 +783,16 @@ def test_a_started_application_is_shown_as_ready_only_when_it_answers(
     text = 'mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"'
 
     async def story() -> None:
-        keeper = make(text)
-        await keeper.begin()
-        await until(lambda: "nothing listens" in keeper.checks.seen().values())
-        data = data_of(keeper, [])
+        supervisor = make(text)
+        await supervisor.begin()
+        await until(lambda: "nothing listens" in supervisor.checks.seen().values())
+        data = data_of(supervisor, [])
         assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
         assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
         probe.poll.side_effect = None
-        await until(lambda: bool(keeper.serving))
-        assert data_of(keeper, [])["readiness"] == "Ready"
-        await end(keeper)
+        await until(lambda: bool(supervisor.serving))
+        assert data_of(supervisor, [])["readiness"] == "Ready"
+        await end(supervisor)
 
         adopter = make(text)
         await adopter.begin()
@@ -810,15 +812,15 @@ def test_a_failed_start_is_not_tried_again_during_a_pause(
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
 
     async def story() -> None:
-        keeper = make('services = ["db"]')
-        keeper.pause(True)
-        await keeper.begin()
-        await rest(keeper)
+        supervisor = make('services = ["db"]')
+        supervisor.pause(True)
+        await supervisor.begin()
+        await rest(supervisor)
         await asyncio.sleep(0.05)
-        assert (start.call_count, "during the pause" in keeper.waits_for.why) == (2, True)
+        assert (start.call_count, "during the pause" in supervisor.waits_for.why) == (2, True)
         start.side_effect = units.start
-        keeper.pause(False)
-        await end(keeper)
+        supervisor.pause(False)
+        await end(supervisor)
 
     asyncio.run(story())
     assert units.running == {"db"}
