@@ -152,6 +152,7 @@ def test_a_restart_keeps_everything(fresh: Rig) -> None:
     again.close()
 
 
+@pytest.mark.long
 def test_a_new_engine_does_not_bring_back_the_former_mac_address(fresh: Rig) -> None:
     """The address changed while neither farmd nor its engine ran. The node then took its share, and answered nobody."""
     moved = replace(fresh.facts, mac=bytes.fromhex("02fa000000aa"))
@@ -179,6 +180,7 @@ def test_no_frame_passes_unfiltered_while_farmd_restarts(fresh: Rig) -> None:
     assert fresh.counted(0, "drop-no-rule") - before == sent
 
 
+@pytest.mark.long
 def test_kill_9_leaves_the_filter_and_the_next_farmd_takes_it_over(rig: Rig) -> None:
     facts = extra(rig, "killed0")
     code = (
@@ -247,6 +249,7 @@ def test_another_layout_begins_with_fresh_maps(fresh: Rig) -> None:
     again.close()
 
 
+@pytest.mark.long
 def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     """Else nobody would accept anything between the new filter and the next engine."""
     with Map.get(fresh.pin_dir / "active") as active:
@@ -275,6 +278,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     again.close()
 
 
+@pytest.mark.long
 def test_another_mode_by_farm_toml(fresh: Rig) -> None:
     made = fresh.attach(replace(fresh.config, attach_mode=AttachMode.NATIVE))
     (one,) = made.attachments
