@@ -18,8 +18,7 @@ import pytest
 
 from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConfig
 from tests import diagrams
-
-ROOT = Path(__file__).parents[2]
+from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
 COMMON = {"model", "base", "config", "findings"}
 """What every other package may import."""
@@ -119,6 +118,8 @@ LIGHT_MODULES = [
     "farmd.host.frames.gateway",
 ]
 """Modules that must import quickly: nothing of HEAVY at import time."""
+CATALOGUE_FILES_AT_START = {"farmd.cli.report.status": 12, "farmd.cluster.engine.process": 12}
+"""How many files of the catalogue these may import. Import a kind that is seldom needed where it is used."""
 SPDX = {
     ".py": "# SPDX-License-Identifier: Apache-2.0",
     ".c": "// SPDX-License-Identifier:",
@@ -159,9 +160,6 @@ def _files() -> list[Path]:
 
 
 FILES = _files()
-PACKAGE = [path for path in FILES if path.suffix == ".py" and path.is_relative_to(ROOT / "farmd")]
-TREES = {path: ast.parse(path.read_text(), str(path)) for path in PACKAGE}
-NODES = {path: list(ast.walk(tree)) for path, tree in TREES.items()}
 
 
 def _package(module: str) -> str | None:
@@ -351,6 +349,51 @@ def test_light_modules_import_nothing_heavy(module: str) -> None:
     assert HEAVY & set(loaded.stdout.split()) == set()
 
 
+@pytest.mark.parametrize("module", CATALOGUE_FILES_AT_START)
+def test_a_start_loads_only_a_part_of_the_catalogue(module: str) -> None:
+    code = f"import {module}, sys; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    files = [name for name in loaded.stdout.split() if name.startswith("farmd.findings.catalogue.")]
+
+    assert 0 < len(files) <= CATALOGUE_FILES_AT_START[module], files
+
+
+def _error_classes() -> set[str]:
+    """FarmError and what derives from it. A ConfigError is made of problems, each with its line and column."""
+    classes = [node for nodes in NODES.values() for node in nodes if isinstance(node, ast.ClassDef)]
+    bases = {node.name: {dotted_name(base).rpartition(".")[2] for base in node.bases} for node in classes}
+    found = {"FarmError"}
+    while more := {name for name in bases if bases[name] & found} - found:
+        found |= more
+    return found - {"ConfigError"}
+
+
+def _bare_errors(nodes: list[ast.AST], makers: set[str]) -> list[int]:
+    """The lines that call one of `makers` with subject, cause and next step."""
+    return [
+        node.lineno
+        for node in nodes
+        if isinstance(node, ast.Call) and dotted_name(node.func).rpartition(".")[2] in makers
+        if len(node.args) + len(node.keywords) >= 3 or any(isinstance(one, ast.Starred) for one in node.args)
+    ]
+
+
+def test_every_error_above_the_catalogue_comes_from_it() -> None:
+    """Raise `KIND.error(...)`, which has a code. To pass an error on in other words, use `reworded`."""
+    makers = _error_classes() | {"error_of"}
+    below = (ROOT / "farmd/base", ROOT / "farmd/model")
+    bare = [
+        f"{_shown(path)}:{line}"
+        for path in PACKAGE
+        if not any(map(path.is_relative_to, below))
+        for line in _bare_errors(NODES[path], makers)
+    ]
+    samples = ast.parse("errors.AnswerLost(a, b, next_step=c)\nRefused(*parts)\nKIND.error(a=1, b=2, c=3)")
+
+    assert sorted(_bare_errors(list(ast.walk(samples)), makers)) == [1, 2], "the search finds each kind of call"
+    assert bare == []
+
+
 def test_every_source_file_names_its_licence_first() -> None:
     wrong = []
     for path in FILES:
@@ -379,13 +422,18 @@ def test_only_one_module_calls(call: str) -> None:
     assert callers == [ONLY_CALLED_IN[call]]
 
 
+@cache
+def _texts() -> dict[Path, str]:
+    return {path: path.read_text(errors="replace") for path in FILES}
+
+
 @pytest.mark.parametrize("what", FORBIDDEN)
 def test_no_file_has(what: str) -> None:
     found = [
         f"{_shown(path)}:{number}: {line.strip()}"
-        for path in FILES
-        if path != Path(__file__)
-        for number, line in enumerate(path.read_text(errors="replace").splitlines(), start=1)
+        for path, text in _texts().items()
+        if path != Path(__file__) and FORBIDDEN[what].search(text)
+        for number, line in enumerate(text.splitlines(), start=1)
         if FORBIDDEN[what].search(line)
     ]
 

@@ -4,7 +4,6 @@
 import ast
 import json
 import re
-from functools import cache
 from importlib import import_module
 from inspect import ismodule
 from pathlib import Path
@@ -20,19 +19,14 @@ from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.findings.finding import FindingKind, error, refusal, warning, without_consequences
 from farmd.findings.template import fill, outline
 from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
+from tests.unit.sources import NODES, ROOT, dotted_name
 
-ROOT = Path(__file__).parents[3]
+NODES_BY_FILE = {str(path.relative_to(ROOT)): nodes for path, nodes in NODES.items()}
 KINDS = [kind for variants in kinds_by_code().values() for kind in variants]
 
 SENTENCES = {"text", "why", "cause", "next_step", "remedy", "trouble", "waits_for"}
 """The keys and attributes that hold sentences."""
 READING = {"startswith", "endswith", "partition", "rpartition", "split", "removeprefix", "removesuffix", "find"}
-
-
-@cache
-def nodes_by_file():
-    paths = (ROOT / "farmd").rglob("*.py")
-    return {str(path.relative_to(ROOT)): list(ast.walk(ast.parse(path.read_text()))) for path in paths}
 
 
 def needed(template):
@@ -43,7 +37,7 @@ def needed(template):
 def test_codes_are_words_and_each_is_made_once() -> None:
     made = [
         node.args[0].value
-        for file, nodes in nodes_by_file().items()
+        for file, nodes in NODES_BY_FILE.items()
         if file.startswith("farmd/findings/catalogue/")
         for node in nodes
         if isinstance(node, ast.Call) and getattr(node.func, "id", "") in ("error", "warning", "refusal")
@@ -68,14 +62,10 @@ def imported_kinds(nodes):
     return {name: kind for name, kind in known.items() if isinstance(kind, FindingKind)}
 
 
-def dotted_name(node):
-    return f"{dotted_name(node.value)}.{node.attr}" if isinstance(node, ast.Attribute) else getattr(node, "id", "")
-
-
 def test_every_call_gives_the_values_that_its_sentences_need() -> None:
     """A missing value would show only when that very thing goes wrong."""
     holes, calls = [], 0
-    for file, nodes in nodes_by_file().items():
+    for file, nodes in NODES_BY_FILE.items():
         known = imported_kinds(nodes)
         for call in (node for node in nodes if isinstance(node, ast.Call)) if known else ():
             called = call.func.value if getattr(call.func, "attr", "") == "error" else call.func
@@ -88,17 +78,6 @@ def test_every_call_gives_the_values_that_its_sentences_need() -> None:
 
     assert calls > 200
     assert holes == []
-
-
-def test_every_refusal_comes_from_the_catalogue() -> None:
-    bare = [
-        f"{file}:{node.lineno}"
-        for file, nodes in nodes_by_file().items()
-        for node in nodes
-        if isinstance(node, ast.Call) and dotted_name(node.func).rpartition(".")[2] == "Refused"
-    ]
-
-    assert bare == []
 
 
 def is_sentence(node):
@@ -123,7 +102,7 @@ def reads_a_sentence(node):
 
 def test_no_code_reads_a_sentence() -> None:
     """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
-    readers = {file for file, nodes in nodes_by_file().items() if any(map(reads_a_sentence, nodes))}
+    readers = {file for file, nodes in NODES_BY_FILE.items() if any(map(reads_a_sentence, nodes))}
 
     assert readers - {"farmd/findings/legacy.py"} == set()
 
