@@ -27,6 +27,10 @@ class HurriedLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._now_s
 
+    def stand_still(self, seconds: float) -> None:
+        """As `time.sleep` in another loop: time passes, and no timer fires."""
+        self._now_s += seconds
+
 
 def turn_with_the_loop(monkeypatch):
     """Have periodic work take its turns by the loop's clock, at multiples of its period."""

@@ -37,6 +37,7 @@ from farmd.model.resources import ResourceState
 from farmd.model.rules import at_port
 from tests.sim.arrows import differences, gone
 from tests.unit import farms
+from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
 
 pytestmark = pytest.mark.root
 
@@ -348,11 +349,11 @@ class Scripted(ModuleProbe):
     def __init__(self) -> None:
         self.says: Exception | None = None
         self.hangs = False
-        self.looks = 0
+        self.polls = 0
         self.event = asyncio.Event()
 
     async def poll(self) -> str:
-        self.looks += 1
+        self.polls += 1
         if self.hangs:
             await asyncio.sleep(100)
         if self.says is not None:
@@ -364,13 +365,21 @@ class Scripted(ModuleProbe):
         self.event.clear()
 
 
+@pytest.fixture
+def hurried(monkeypatch):
+    """As `asyncio.run`, in no real time."""
+    turn_with_the_loop(monkeypatch)
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        yield runner.run
+
+
 async def until(condition: Callable[[], bool]) -> None:
     async with asyncio.timeout(10):
         while not condition():  # noqa: ASYNC110 - what is waited for is the code's own state
             await asyncio.sleep(0.005)
 
 
-def test_a_check_that_hangs_or_breaks_is_a_failed_check() -> None:
+def test_a_check_that_hangs_or_breaks_is_a_failed_check(hurried) -> None:
     async def run() -> None:
         check = Scripted()
         watch = CheckWatch(check, PollPace(60.0, 0.05, 1, 1), lambda: None)
@@ -386,7 +395,7 @@ def test_a_check_that_hangs_or_breaks_is_a_failed_check() -> None:
         await until(lambda: "boom" in watch.text)
         watch.stop()
 
-    asyncio.run(run())
+    hurried(run())
 
 
 def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -459,17 +468,17 @@ def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
     asyncio.run(run())
 
 
-def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
+def test_a_farmd_that_stood_still_does_not_blame_the_application(hurried) -> None:
     class Timed(ModuleProbe):
-        """Takes the application for slow if the look itself took long."""
+        """Takes the application for slow if the poll itself took long."""
 
         asked = 0
 
         async def poll(self) -> str:
-            began_s = time.monotonic()
+            began_s = asyncio.get_running_loop().time()
             self.asked += 1
             await asyncio.sleep(0.02)
-            if time.monotonic() - began_s > 0.2:
+            if asyncio.get_running_loop().time() - began_s > 0.2:
                 raise CheckFailed("the answer took long")
             return "well"
 
@@ -477,27 +486,26 @@ def test_a_farmd_that_stood_still_does_not_blame_the_application() -> None:
         news: list[str] = []
         check = Timed()
         watch = CheckWatch(check, PollPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
-        for looks in (0, 1):
-            while check.asked == looks:  # noqa: ASYNC110 - what is waited for is the code's own state
+        for polls in (0, 1):
+            while check.asked == polls:  # noqa: ASYNC110 - what is waited for is the code's own state
                 await asyncio.sleep(0.005)
-            time.sleep(0.3)  # noqa: ASYNC251 - farmd reads a long configuration
+            asyncio.get_running_loop().stand_still(0.3)  # farmd reads a long configuration
         await until(lambda: watch.good is not None)
         watch.stop()
         assert news == ["well"]
 
-    asyncio.run(run(10.0))
-    asyncio.run(run(0.25))
+    hurried(run(10.0))
+    hurried(run(0.25))
 
 
-@pytest.mark.real_time
-def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> None:
+def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still(hurried) -> None:
     class Hangs(ModuleProbe):
         asked = 0
 
         async def poll(self) -> str:
             self.asked += 1
             while True:
-                time.sleep(0.03)  # noqa: ASYNC251 - a busy server
+                asyncio.get_running_loop().stand_still(0.03)  # a busy server
                 await asyncio.sleep(0.07)
 
     async def run() -> None:
@@ -507,10 +515,10 @@ def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still() -> No
         watch.stop()
         assert (watch.good, check.asked) == (False, 1)
 
-    asyncio.run(run())
+    hurried(run())
 
 
-def test_what_was_just_started_may_take_a_while() -> None:
+def test_what_was_just_started_may_take_a_while(hurried) -> None:
     """Without that an application that takes ten seconds to listen is started again and again."""
     answers = [CheckFailed("nothing listens")] * 4 + ["well"]
 
@@ -528,12 +536,12 @@ def test_what_was_just_started_may_take_a_while() -> None:
         watch.stop()
         return states
 
-    assert ResourceState.DOWN not in asyncio.run(run(60.0))
+    assert ResourceState.DOWN not in hurried(run(60.0))
     answers[:0] = [CheckFailed("nothing listens")] * 4
-    assert ResourceState.DOWN in asyncio.run(run(0.0))
+    assert ResourceState.DOWN in hurried(run(0.0))
 
 
-def test_a_service_that_is_restarted_by_hand_has_time_to_come_back() -> None:
+def test_a_service_that_is_restarted_by_hand_has_time_to_come_back(hurried) -> None:
     async def run() -> None:
         news: list[tuple[bool | None, ResourceState]] = []
         check = Scripted()
@@ -550,10 +558,10 @@ def test_a_service_that_is_restarted_by_hand_has_time_to_come_back() -> None:
 
         assert news == [(True, "up"), (False, "up"), (True, "up")]
 
-    asyncio.run(run())
+    hurried(run())
 
 
-def test_what_does_not_come_back_is_looked_at_as_seldom_as_anything(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_does_not_come_back_is_polled_as_seldom_as_anything(hurried, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watching, "_PATIENCE_S", 0.1)
 
     async def run() -> None:
@@ -561,12 +569,12 @@ def test_what_does_not_come_back_is_looked_at_as_seldom_as_anything(monkeypatch:
         check.says = ComingBack("no process runs")
         watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: None)
         await until(lambda: watch.state is ResourceState.DOWN)
-        looks = check.looks
+        polls = check.polls
         await asyncio.sleep(0.3)
         watch.stop()
-        assert check.looks == looks
+        assert check.polls == polls
 
-    asyncio.run(run())
+    hurried(run())
 
 
 def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:

@@ -20,8 +20,8 @@ from scapy.layers.l2 import ARP, Ether
 
 from farmd.config.farm.values import Delivery, Profile
 from farmd.daemon.membership.gateway import GatewayMonitor
-from farmd.doctor import examine
-from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
+from farmd.doctor import ask_host, examine
+from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN, ROOT_NEEDED
 from farmd.host.frames import neighbour
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import interfaces
@@ -243,7 +243,8 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
 @pytest.mark.root
 @pytest.mark.parametrize(("gateway", "level"), [(GW4, "ok"), (TYPO, "warn")])
 def test_the_doctor_asks_the_gateway(wire: Wire, gateway: IPv4Address, level: str) -> None:
-    findings = wire[0].run(lambda: list(examine.examine(replace(AVAILABLE, gateway=gateway))))
+    with patch.object(ask_host, "ask", side_effect=ROOT_NEEDED.error(subject="BPF")):  # It would load the filter.
+        findings = wire[0].run(lambda: list(examine.examine(replace(AVAILABLE, gateway=gateway))))
 
     assert [one.level.value for one in findings if one.check == "gateway"] == [level]
 
