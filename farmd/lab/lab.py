@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from ipaddress import ip_address
@@ -302,12 +303,16 @@ class Lab:
     def _make_servers(self, progress: Callable[[str], None]) -> None:
         from farmd.lab import serverdisk
 
-        for host in self.plan.members:
-            network = network_managers.setup(self.plan.network_manager_of(host), host)
-            image = serverdisk.disk(self.plan.packages + network.packages, progress, self.plan.debian_of(host))
-            site, stream = render.nginx_site(host, "/var/www/stream.txt"), _stream(host)
-            files = {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream}
-            self.server(host.name).prepare(image, files | network.files, network.units)
+        with ThreadPoolExecutor() as pool:  # Copying a disk takes seconds.
+            copies = []
+            for host in self.plan.members:
+                network = network_managers.setup(self.plan.network_manager_of(host), host)
+                image = serverdisk.disk(self.plan.packages + network.packages, progress, self.plan.debian_of(host))
+                site, stream = render.nginx_site(host, "/var/www/stream.txt"), _stream(host)
+                files = {"etc/nginx/conf.d/farm.conf": site, "var/www/stream.txt": stream} | network.files
+                copies.append(pool.submit(self.server(host.name).prepare, image, files, network.units))
+        for copy in copies:
+            copy.result()
 
     def _write_files(self) -> None:
         from farmd.joining import founding  # Slow to import, and only `up` needs it.

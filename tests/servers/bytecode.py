@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from farmd.lab.lab import Lab
@@ -36,6 +38,12 @@ def install(lab: Lab, node: str, package: Path) -> None:
     finally:
         aside.replace(compiler)
         server.path(_ARCHIVE).unlink()
+
+
+def install_on_all(lab: Lab, package: Path, nodes: Sequence[str] = ()) -> None:
+    """The same on `nodes` or on all servers, at once."""
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: install(lab, node, package), nodes or [host.name for host in lab.plan.members]))
 
 
 def _keep(server: Server, kept: Path) -> None:

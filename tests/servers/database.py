@@ -24,7 +24,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.servers import committing
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 
 NODES = ["node1", "node2", "node3"]
 PAIR = NODES[:2]
@@ -114,9 +114,9 @@ def etcd_runs(lab: Lab, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
 def form_farm(lab: Lab, package: Path, *, delivery: str = "", nodes: Sequence[str] = (), has_vip: bool = True) -> None:
     """Install farmd on `nodes` or on all, and join them as a person does. `delivery`: "" is what `init` chooses."""
     nodes = nodes or [host.name for host in lab.plan.members]
+    install_on_all(lab, package, nodes)
     for node in nodes:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
     must(lab, "node1", "farmctl", "init", *(["--vip", str(VIP), "--port", "80"] if has_vip else []))
     if delivery:
         change = rf'/^(virtual_mac|delivery)/d; s/^\[farm\]$/&\ndelivery = "{delivery}"/'

@@ -20,7 +20,7 @@ from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.observer import Observer
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
 
 pytestmark = pytest.mark.lab
@@ -32,9 +32,9 @@ NODES = ["node1", "node2", "node3"]
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     """Two servers in a cluster, and one beside them."""
     lab = module_servers(len(NODES), clients=1)
+    install_on_all(lab, package)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
     said = ctl(lab, "node1", "init", "--vip", str(VIP), "--port", str(PORT_BY_ADDRESS))
     line = re.search(r"farmctl join \S+ \S+", said)
     assert line is not None, said

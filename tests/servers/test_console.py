@@ -15,7 +15,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.browser.conftest import Person, chromium_of
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PACKAGES, PAIR, must, sql
 
@@ -26,9 +26,9 @@ pytestmark = pytest.mark.lab
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     """One server that serves a database, and two with nothing but farmd's package."""
     lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
+    install_on_all(lab, package)
     for node in NODES:
         must(lab, node, "ip", "route", "add", "default", "via", str(GATEWAY))
-        install(lab, node, package)
     entry = "host all all 10.77.0.0/24 trust"
     must(lab, "node1", "sh", "-c", f"echo {entry} >>/etc/postgresql/15/main/pg_hba.conf; systemctl reload postgresql")
     must(lab, "node1", "farmctl", "init", "--vip", str(VIP), "--port", "80")

@@ -11,7 +11,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install, install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PACKAGES, PAIR, must
 
@@ -56,8 +56,8 @@ def begin_mirror(lab: Lab, directory: str) -> None:
 
 def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1, packages=PACKAGES)
+    install_on_all(lab, package)
     for node in PAIR:
-        install(lab, node, package)
         must(lab, node, "systemctl", "stop", UNIT)
     begin_mirror(lab, DATA)
     must(lab, "node1", "systemctl", "start", UNIT)

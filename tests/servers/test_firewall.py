@@ -14,7 +14,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -63,8 +63,8 @@ def passes(lab: Lab, node: str, port: int, source: str = "client1") -> bool:
 
 def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(3, debian=(13,), packages=("firewalld", "ufw"))
+    install_on_all(lab, package)
     for node, (name, start, _) in FIREWALLS.items():
-        install(lab, node, package)
         sh(lab, node, f"{'' if name == 'firewalld' else 'systemctl disable --now firewalld'}\n{start}\n{_NOTES}")
         assert not passes(lab, node, 80)
 

@@ -13,7 +13,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -25,9 +25,9 @@ WITNESS = "node4"
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES) + 1, clients=1)
+    install_on_all(lab, package)
     for node in (*NODES, WITNESS):
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
     return lab
 
 

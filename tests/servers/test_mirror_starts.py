@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.lab
 
 def test_a_mirror_starts_under_systemd_and_replicates(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
+    install_on_all(lab, package)
     for node in PAIR:
-        install(lab, node, package)
         must(lab, node, "mkdir", "/srv/data")
     begin_mirror(lab, "/srv/data")
 

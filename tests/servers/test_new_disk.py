@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror, wait_for
@@ -29,8 +29,8 @@ def test_the_messages_lead_from_an_empty_disk_to_a_copy(make_servers: MakeServer
         return shell(f"! farmctl mirror {order} 2>&1")
 
     shell("mkdir /srv/disk; truncate -s 64M /srv/old; mkfs.ext4 -q /srv/old; mount -o loop /srv/old /srv/disk")
+    install_on_all(lab, package)
     for node in PAIR:
-        install(lab, node, package)
         must(lab, node, "mkdir", "-p", "/srv/disk/db")
     begin_mirror(lab, "/srv/disk/db")
     must(lab, "node1", "sh", "-ec", "echo rows > /srv/disk/db/table")

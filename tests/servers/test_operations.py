@@ -14,7 +14,7 @@ from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import newer
 
 NODES = ["node1", "node2"]
@@ -24,9 +24,9 @@ PIECE = 512 << 10
 @pytest.fixture(scope="module")
 def lab(module_servers, package):
     lab = module_servers(len(NODES), clients=1)
+    install_on_all(lab, package)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
     init = ["farmctl", "init", "--timing", "slow", "--vip", str(VIP), "--port", str(PORT_BY_ADDRESS)]
     began = lab.server("node1").run(init)
     line = re.search(r"farmctl join \S+ \S+", began.stdout)

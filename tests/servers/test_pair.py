@@ -13,7 +13,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from farmd.model.nodes import Power
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import ctl, wipe
 
@@ -31,9 +31,9 @@ def line_of(said: str) -> list[str]:
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES), clients=1)
+    install_on_all(lab, package)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
     ctl(lab, "node2", *line_of(ctl(lab, "node1", "init", "--vip", str(VIP), "--port", str(PORT_BY_ADDRESS))))
     Farm(lab).wait_serving(NODES, seconds=60)
     assert Farm(lab).status("node1")["profile"] == "available"

@@ -19,7 +19,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from tests.released import recordings
 from tests.servers import database
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
 from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.servers.test_cluster import ctl, nobody_notices
@@ -95,9 +95,9 @@ def test_an_agent_of_the_previous_release_imports_the_stores_of_this_version(pre
 
 def test_a_backup_of_the_previous_release_restores(make_servers: MakeServers, package: Path, recorded: Path) -> None:
     lab = make_servers(len(NODES), clients=1, packages=database.PACKAGES)
+    install_on_all(lab, package)
     for node in NODES:
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
-        install(lab, node, package)
         lab.server(node).path("/var/tmp/backup").write_bytes((recorded / "backup.json").read_bytes())
         ctl(lab, node, "restore", "/var/tmp/backup")
 

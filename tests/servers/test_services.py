@@ -14,7 +14,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.lab.traffic import clients_there
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, must
 
@@ -34,8 +34,8 @@ systemctl restart unbound vsftpd
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path) -> Lab:
     lab = module_servers(len(NODES), clients=1, packages=("unbound", "vsftpd"))
+    install_on_all(lab, package)
     for node in NODES:
-        install(lab, node, package)
         must(lab, node, SET_UP)
     said = must(lab, "node1", f"farmctl init --vip {VIP} --port 80 --port 53/udp --port 21 --port 30000-30099")
     must(lab, "node2", re.findall(r"farmctl join \S+ \S+", said)[0])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.lab import Lab
-from tests.servers.bytecode import install
+from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
 from tests.servers.test_cover import begin_mirror, wait_for
@@ -42,8 +42,8 @@ def wait_for_event(lab: Lab, node: str, pattern: str) -> None:
 
 def test_a_mirror_ends_after_other_services_and_before_the_network(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
+    install_on_all(lab, package)
     for node in PAIR:
-        install(lab, node, package)
         must(lab, node, "mkdir", FILES)
     begin_mirror(lab, FILES)
     start(lab, "node1", UNITS | {"last": LAST})
