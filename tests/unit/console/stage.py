@@ -142,7 +142,7 @@ class Cluster:
         peer = str(11 + NODES.index(_PAIRS[name][_PAIRS[name][0] == node]))
         role = {"PRIM": "primary", "ALONE": "primary", "SECOND": "secondary"}.get(state, "waiting")
         why = "" if state in ("PRIM", "SECOND") else f"{_PAIRS[name][_PAIRS[name][0] == node]} is lost"
-        told = MirrorData(
+        report = MirrorData(
             name=name,
             role=role,
             in_sync=state in ("PRIM", "SECOND"),
@@ -155,7 +155,7 @@ class Cluster:
         link = {"address": f"192.0.2.{peer}:4810", "connected": not why}
         more = {"node": number, "consistent": role != "waiting", "peer": link}
         others = [one for one in self.said[node].get("mirrors", []) if one["name"] != name]
-        self.said[node]["mirrors"] = [*others, MirrorData(**told | more)]  # type: ignore[typeddict-item]
+        self.said[node]["mirrors"] = [*others, MirrorData(**report | more)]  # type: ignore[typeddict-item]
 
     def lose(self, *lost: str) -> None:
         """These servers fall silent; the others share their clients of the website."""

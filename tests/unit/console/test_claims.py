@@ -40,9 +40,9 @@ def read(site: Stage) -> Read:
     return lambda path: asyncio.run(story(path))
 
 
-def change_copies(cluster: Cluster, *nodes: str, **told: Any) -> None:
+def change_copies(cluster: Cluster, *nodes: str, **report: Any) -> None:
     for node in nodes:
-        cast(dict[str, Any], cluster.said[node]["mirrors"][0]).update(told)
+        cast(dict[str, Any], cluster.said[node]["mirrors"][0]).update(report)
 
 
 def keep_two(cluster: Cluster, profile: str) -> None:
@@ -134,9 +134,9 @@ def test_a_copy_that_may_be_stale_is_not_said_to_have_the_data(cluster: Cluster,
 def test_of_two_copies_only_the_newest_is_named(
     cluster: Cluster, read: Read, first: dict[str, Any], second: dict[str, Any], said: str
 ) -> None:
-    for node, told in (("node1", first), ("node2", second)):
+    for node, report in (("node1", first), ("node2", second)):
         cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady")
-        change_copies(cluster, node, consistent=True, **told)
+        change_copies(cluster, node, consistent=True, **report)
     assert said in words(read("/"))
 
 

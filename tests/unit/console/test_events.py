@@ -23,7 +23,7 @@ def seen(**events: list[EventData]) -> Seen:
     return Seen("node1", "2026-12-17T03:13:00.000Z", status, events=events)
 
 
-def test_what_runs_on_one_server_at_a_time_is_never_told_of_two_at_once() -> None:
+def test_what_runs_on_one_server_at_a_time_is_never_reported_of_two_at_once() -> None:
     here = [event(1, "module.state", "shopdb is PRIM (Ready)", module="shopdb")]
     there = [event(3, "module.state", "shopdb is PRIM (Ready)", module="shopdb")]
     web = event(5, "module.state", "website is UP (Ready)", module="website")
@@ -40,11 +40,11 @@ def test_what_runs_on_one_server_at_a_time_is_never_told_of_two_at_once() -> Non
 
 
 def test_a_server_that_speaks_of_itself_is_named() -> None:
-    told = [
+    log = [
         event(1, "mirror.alone", "shopdb: this node goes on alone", mirror="shopdb"),
         event(2, "mirror.verified", "shopdb: this copy is equal", mirror="shopdb"),
     ]
-    found = eventlist.lines(seen(node1=[], node2=told))
+    found = eventlist.lines(seen(node1=[], node2=log))
     assert [one.text for one in found] == ["shopdb: node2's copy is equal", "shopdb: node2 goes on alone"]
 
 

@@ -96,13 +96,13 @@ def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serves_wit
 
 def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
     async def story() -> None:
-        site, order = Stage(tmp_path, "dark"), "/order/alone?node=node1"
+        site, href = Stage(tmp_path, "dark"), "/order/alone?node=node1"
         await site.sign_in("control")
-        assert order not in (await site.browse("GET", "/nodes/node1"))[1]
+        assert href not in (await site.browse("GET", "/nodes/node1"))[1]
         await site.sign_in("admin")
-        assert order in (await site.browse("GET", "/nodes/node1"))[1]
-        assert "If they are running, clients are served twice" in words((await site.browse("GET", order))[1])
-        assert await site.browse("POST", order) == (303, "/nodes/node1")
+        assert href in (await site.browse("GET", "/nodes/node1"))[1]
+        assert "If they are running, clients are served twice" in words((await site.browse("GET", href))[1])
+        assert await site.browse("POST", href) == (303, "/nodes/node1")
         assert site.farm.asked[-1] == ("ready", "node1", "alone")
 
     asyncio.run(story())
@@ -140,7 +140,7 @@ def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None
     site.cluster.said[where]["problems"].append(cast(ProblemData, problem))
 
 
-def test_a_lost_server_is_told_once(tmp_path: Path) -> None:
+def test_a_lost_server_is_reported_once(tmp_path: Path) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "dead")
         text = "mirror shopdb: peer 192.0.2.11:7800: it cannot be reached"
@@ -236,14 +236,14 @@ def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() ->
     serves, gone = {"word": "serves", "state": "serves", "rows": 2}, {"word": "silent", "state": "gone", "rows": 1}
     nodes = [f"node{number}" for number in range(1, 65)]
     first = {"who": ", ".join(nodes), "cells": [serves | {"rows": 1}, *[serves] * 63]}
-    told = {"columns": nodes, "silent": [], "rows": [first, {"who": "node2", "cells": [gone, *[None] * 63]}]}
+    report = {"columns": nodes, "silent": [], "rows": [first, {"who": "node2", "cells": [gone, *[None] * 63]}]}
 
-    shown = storypage.folded(told)
+    shown = storypage.folded(report)
 
     assert shown["columns"] == ["node1", "node2, node3 and 61 more"]
     assert [len(row["cells"]) for row in shown["rows"]] == [2, 2]
     assert shown["rows"][0]["who"] == "node1, node2 and 62 more"
-    assert storypage.folded(told | {"columns": nodes[:8]})["columns"] == nodes[:8]
+    assert storypage.folded(report | {"columns": nodes[:8]})["columns"] == nodes[:8]
 
 
 def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path: Path) -> None:
@@ -270,19 +270,19 @@ def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: 
     async def story() -> None:
         site = Stage(tmp_path, "unsafe")
         site.loss = loss
-        order = "/order/prim?modules=shopdb&node=node1"
+        href = "/order/prim?modules=shopdb&node=node1"
         await site.sign_in("control")
-        assert order not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        assert href not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
         await site.sign_in("admin")
-        assert order in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+        assert href in unescape((await site.browse("GET", "/modules/shopdb"))[1])
 
-        status, page = await site.browse("POST", order)
+        status, page = await site.browse("POST", href)
         assert status == 409
         assert "since 03:12 would be lost" in words(page)
         assert "Start node2 instead" in words(page)
         assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
         assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
-        assert await site.browse("POST", order, accept=loss) == (303, "/modules/shopdb")
+        assert await site.browse("POST", href, accept=loss) == (303, "/modules/shopdb")
         assert [one.get("accept") for one in site.commands] == [None, loss]
 
     asyncio.run(story())
@@ -322,10 +322,10 @@ def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_pat
         await site.sign_in("control")
         page = unescape((await site.browse("GET", "/modules/website"))[1])
         for what in ("pause", "boot-off"):
-            order = f"/order/{what}?modules=website&node=node2"
-            assert order in page
-            assert (await site.browse("GET", order))[0] == 200
-            assert await site.browse("POST", order) == (303, "/modules/website")
+            href = f"/order/{what}?modules=website&node=node2"
+            assert href in page
+            assert (await site.browse("GET", href))[0] == 200
+            assert await site.browse("POST", href) == (303, "/modules/website")
         assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "pause"), ("node2", "boot-off")]
 
         site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
@@ -357,9 +357,9 @@ def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
         assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
         page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
         assert answers(page) == ["Nobody serves it yet", "Say which node has the right files for shopdb"]
-        order = "/order/first?modules=shopdb&node=node2"
-        assert order in page
-        await site.browse("POST", order)
+        href = "/order/first?modules=shopdb&node=node2"
+        assert href in page
+        await site.browse("POST", href)
         assert site.commands == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
 
     asyncio.run(story())
@@ -369,27 +369,27 @@ def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(
     async def story() -> None:
         site = Stage(tmp_path, "calm")
         await site.sign_in("control")
-        order = "/order/drain?node=node2"
-        page = words((await site.browse("GET", order))[1])
+        href = "/order/drain?node=node2"
+        page = words((await site.browse("GET", href))[1])
         assert "shopdb moves to node1. Its clients wait for a moment." in page
-        assert await site.browse("POST", order) == (303, "/nodes/node2")
+        assert await site.browse("POST", href) == (303, "/nodes/node2")
         assert site.commands == [{"node": "node2", "member": "node2", "verb": "drain"}]
 
     asyncio.run(story())
 
 
 @pytest.mark.parametrize(
-    ("order", "then"),
+    ("command", "then"),
     [
         ("weight?node=node3&weight=50", ["29 %", "29 %", "14 %", "29 %"]),
         ("swap?modules=shopdb&node=node2", ["Serves primary", "Ready has every write", "not here", "not here"]),
     ],
 )
-def test_an_order_shows_the_servers_after_it(tmp_path: Path, order: str, then: list[str]) -> None:
+def test_a_command_shows_the_servers_after_it(tmp_path: Path, command: str, then: list[str]) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "calm")
         await site.sign_in("control")
-        page = words((await site.browse("GET", f"/order/{order}"))[1])
+        page = words((await site.browse("GET", f"/order/{command}"))[1])
         assert " ".join(("Then", *then)) in page
 
     asyncio.run(story())
@@ -405,7 +405,7 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
 
 
 @pytest.mark.parametrize(
-    ("told", "said", "can_repair"),
+    ("report", "said", "can_repair"),
     [
         ({"job": None}, None, False),
         (
@@ -430,12 +430,12 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
     ],
 )
 def test_both_copies_are_compared_and_made_equal(
-    tmp_path: Path, told: dict[str, Any], said: str | None, can_repair: bool
+    tmp_path: Path, report: dict[str, Any], said: str | None, can_repair: bool
 ) -> None:
     async def story() -> None:
         site = Stage(tmp_path, "calm")
         for copy in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
-            copy.update(told)
+            copy.update(report)
         await site.sign_in("control")
         assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
         await site.sign_in("admin")
@@ -447,8 +447,8 @@ def test_both_copies_are_compared_and_made_equal(
         assert ("/order/mend?modules=shopdb" in page) is can_repair
         for what in ("compare", "mend"):
             assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
-        order = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
-        assert site.commands == [order | {"repair": False}, order | {"repair": True}]
+        verify = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
+        assert site.commands == [verify | {"repair": False}, verify | {"repair": True}]
 
     asyncio.run(story())
 
@@ -467,13 +467,13 @@ def test_a_server_is_removed_for_its_price(
     tmp_path: Path, scene: str, node: str, said: str, how: dict[str, bool]
 ) -> None:
     async def story() -> None:
-        site, order = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
+        site, href = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
         await site.sign_in("control")
-        assert order not in (await site.browse("GET", f"/nodes/{node}"))[1]
+        assert href not in (await site.browse("GET", f"/nodes/{node}"))[1]
         await site.sign_in("admin")
-        assert order in (await site.browse("GET", f"/nodes/{node}"))[1]
-        assert said in words((await site.browse("GET", order))[1])
-        assert await site.browse("POST", order) == (303, f"/nodes/{site.farm.name}/errands/removal")
+        assert href in (await site.browse("GET", f"/nodes/{node}"))[1]
+        assert said in words((await site.browse("GET", href))[1])
+        assert await site.browse("POST", href) == (303, f"/nodes/{site.farm.name}/errands/removal")
         assert site.commands == [{"node": site.farm.name, "member": node, **how}]
         itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
         assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)

@@ -16,7 +16,8 @@ from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.changes.startup import examine
-from farmd.findings.catalogue.changes import VIP_INVALID
+from farmd.findings.catalogue.attaching import VIP_CONFIGURED_ELSEWHERE
+from farmd.findings.catalogue.changes import VIP_INVALID, VIP_TAKEN
 from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
@@ -77,7 +78,7 @@ class Network:
 
     def reload_faults(self, edited: FarmConfig, now: FarmConfig) -> list[str]:
         reloader = Reloader(None, now, None, None)
-        return [one.cause for one in self._here.run(reloader.edit_faults, edited)]
+        return [one.finding for one in self._here.run(reloader.edit_faults, edited)]
 
     def own_mac(self) -> bytes:
         return self._here.run(interfaces.facts, ["eth0"])[0].mac
@@ -155,9 +156,9 @@ def test_a_server_objects_to_its_own_mac_as_the_virtual_one(network: Network, sp
     assert network.objections(replace(FLOOD, virtual_mac=mac), FLOOD) == [f"virtual_mac {mac.hex(':')}"]
 
 
-@pytest.mark.parametrize(("vip", "cause"), [(THERE, "another host has it"), (HERE, "it is configured on eth0")])
-def test_a_reload_refuses_a_new_vip_that_is_in_use(network: Network, vip: IPv4Address, cause: str) -> None:
+@pytest.mark.parametrize(("vip", "kind"), [(THERE, VIP_TAKEN), (HERE, VIP_CONFIGURED_ELSEWHERE)])
+def test_a_reload_refuses_a_new_vip_that_is_in_use(network: Network, vip: IPv4Address, kind) -> None:
     wanted = replace(FLOOD, vips=(vip,))
 
-    assert [cause in one for one in network.reload_faults(wanted, FLOOD)] == [True]
+    assert network.reload_faults(wanted, FLOOD) == [kind.code]
     assert network.reload_faults(wanted, wanted) == [], "other changes go on"
