@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -25,7 +25,7 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleCheck, ModuleConfig
 from farmd.daemon.modules.trial import FAILED, PASSED
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.state_file import StateFile
@@ -70,51 +70,68 @@ class DrillBody:
     standby: bool = False
 
 
+class _Drill(NamedTuple):
+    module: str
+    primary: str
+    standby: str
+    only_standby: bool
+    by: Caller
+
+
 class Drills(Controller):
     """Runs one drill at a time, and logs its result as an event.
 
     Keeps how each module's last failover drill went, or why a drill broke off.
     """
 
+    name = "drills"
+    tolerates = ()
+
     def __init__(self, nodes: ClusterNodes, emit: EmitEvent, file: Path) -> None:
         """`file` keeps each module's last result, also after the event log has dropped the event."""
         super().__init__(emit)
-        self.name = "drills"
         self._file = StateFile[dict[str, DrillData]](file, {})
         self._last = self._file.read()
         self.routes = (ApiRoute("/v1/drills/{module}", "Operation", self._begin, "POST", AccessRole.CONTROL),)
         self._nodes = nodes
-        self._asked: asyncio.Queue[tuple[str, str, str, bool, Caller]] = asyncio.Queue(1)
-        self._running = ""
+        self._asked: _Drill | None = None
+        """The drill that runs, or is about to."""
 
-    async def run(self) -> None:
-        """Run the requested drills one after the other, until cancelled."""
-        while True:
-            self._running = ""
-            module, first, second, only_standby, by = await self._asked.get()
-            self._running = module
-            try:
-                await (self._try if only_standby else self._drill)(module, first, second, by)
-            except FarmError as error:
-                states = await self._states(module)
-                now = _said(states)
-                if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
-                    now += f". To move it back, run `farmctl switchover {module}` on {second}"
-                self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
+    async def step(self) -> StepResult:
+        """Run the drill that somebody has asked for."""
+        if self._asked is None:
+            return StepResult()
+        module, first, second, only_standby, by = self._asked
+        try:
+            await (self._try if only_standby else self._drill)(module, first, second, by)
+        except FarmError as error:
+            states = await self._states(module)
+            now = _said(states)
+            if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
+                now += f". To move it back, run `farmctl switchover {module}` on {second}"
+            self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
+        finally:
+            self._asked = None
+        return StepResult()
 
     async def _begin(self, request: Request, body: DrillBody) -> Operation:
         module = str(request.path_params["module"])
-        if self._running or self._asked.full():
-            raise DRILL_RUNNING.error(module=module, running=self._running or "a module")
+        self._refuse_second(module)
         only_standby = body.standby
         first, second = await self._pair(module)
         if only_standby:
             await self._refuse_known_errors(module, second)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
-        self._asked.put_nowait((module, first, second, only_standby, by))
+        self._refuse_second(module)  # Another request may have come while the nodes were asked.
+        self._asked = _Drill(module, first, second, only_standby, by)
+        self.wake()
         if only_standby:
             return Operation(accepted=True, text=f"{module} starts on a clone of the copy of {second}")
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
+
+    def _refuse_second(self, module: str) -> None:
+        if self._asked is not None:
+            raise DRILL_RUNNING.error(module=module, running=self._asked.module)
 
     async def _refuse_known_errors(self, module: str, standby: str) -> None:
         """Raises Refused if the standby has an error of the module. A trial has no network, so it might pass."""
@@ -273,7 +290,7 @@ class TimedSwaps(Controller):
     async def run(self) -> None:
         """Wait until cancelled, then cancel the timings that still run."""
         try:
-            await asyncio.Event().wait()
+            await super().run()
         finally:
             self._tasks.cancel()
 

@@ -11,7 +11,6 @@ import platform
 import shutil
 import time
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,10 +19,10 @@ from starlette.requests import Request
 
 from farmd import __version__
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import FarmError, writing
+from farmd.base.errors import writing
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.daemon.admin.operations import begin
-from farmd.daemon.runtime.controller import Controller, EmitEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
     NOT_INSTALLED_FROM_PACKAGE,
@@ -76,7 +75,7 @@ class PackageUpgrade(Controller):
 
     def __init__(self, state_dir: Path, launcher: Launcher, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.name = "upgrade"
+        self.name, self.every_s = "upgrade", _POLL_S
         self.routes = (
             ApiRoute("/v1/upgrade", "Upgrade", self._show),
             ApiRoute("/v1/upgrade", "Upgrade", self._begin, "POST"),
@@ -84,16 +83,17 @@ class PackageUpgrade(Controller):
         )
         self._folder = state_dir / "upgrade"
         self._launcher = launcher
+        self._seen_at: str | None = None
+        """When the last upgrade that needs no event wrote its progress."""
 
-    async def run(self) -> None:
+    async def step(self) -> StepResult:
         """Log the end of each upgrade of all servers that was ordered at this server's console."""
-        seen = self._progress_changed_at()
-        while True:
-            await asyncio.sleep(_POLL_S)
-            with suppress(FarmError):  # systemd does not answer now: ask again.
-                if self._progress_changed_at() != seen and not (await systemd.show(UNIT_OF_ALL)).runs:
-                    seen = self._progress_changed_at()
-                    self._emit_end(OperationRecord.read(self._folder / _PROGRESS))
+        if self._seen_at is None:
+            self._seen_at = self._progress_changed_at()
+        elif self._progress_changed_at() != self._seen_at and not (await systemd.show(UNIT_OF_ALL)).runs:
+            self._seen_at = self._progress_changed_at()
+            self._emit_end(OperationRecord.read(self._folder / _PROGRESS))
+        return StepResult()
 
     def _emit_end(self, record: OperationRecord) -> None:
         if end := record.end:

@@ -239,19 +239,19 @@ class ChangeCoordinator:
 
     # -- by itself ------------------------------------------------------------------------------------------------
 
-    async def watch(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
-        """Fetch newer revisions and undo unconfirmed ones, until cancelled. `is_in_force`: see `_begin`."""
-        await self.catch_up(others, is_in_force=is_in_force)
-        while True:
-            left_s = await asyncio.to_thread(self.confirm_left_s)
-            if left_s is not None and left_s <= 0:
-                left_s = _OVERDUE_S
-            await asyncio.sleep(_ASK_S if left_s is None else min(_ASK_S, left_s))
-            with suppress(FarmError):  # The disk may have been full when the newest revision came.
-                await self._finish()
-            if others:
-                await asyncio.gather(*map(self._fetch, {random.choice(others), *self.behind}))
-            await self.take_back_unconfirmed()
+    async def keep_up(self, others: Sequence[Member]) -> None:
+        """Ask one of `others` for a newer revision, and undo an unconfirmed one."""
+        with suppress(FarmError):  # The disk may have been full when the newest revision came.
+            await self._finish()
+        if others:
+            await asyncio.gather(*map(self._fetch, {random.choice(others), *self.behind}))
+        await self.take_back_unconfirmed()
+
+    def keep_up_in_s(self) -> float:
+        """Seconds until `keep_up` is due."""
+        if (left_s := self.confirm_left_s()) is None:
+            return _ASK_S
+        return min(_ASK_S, left_s) if left_s > 0 else _OVERDUE_S
 
     async def _finish(self) -> None:
         async with self._one_at_a_time:
@@ -261,8 +261,11 @@ class ChangeCoordinator:
         self._reload()
 
     async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
-        """Fetch what this server missed while it was away. A farmd that cannot start still does this."""
-        with suppress(FarmError):  # The disk may be full; `watch` tries again.
+        """Fetch what this server missed while it was away. A farmd that cannot start still does this.
+
+        `is_in_force`: see `_begin`.
+        """
+        with suppress(FarmError):  # The disk may be full; `keep_up` tries again.
             await asyncio.to_thread(self._begin, is_in_force=is_in_force)
         await asyncio.gather(*map(self._fetch, others))
         await self.take_back_unconfirmed()

@@ -44,7 +44,7 @@ from farmd.daemon.changes.warnings import (
     weights_warnings,
 )
 from farmd.daemon.policy.prediction import Prediction
-from farmd.daemon.runtime.controller import Controller, ControllerStatus
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.store_check import make_store_folder
 from farmd.findings.catalogue.api import CONFIRM_OUT_OF_RANGE, NOT_A_REVISION, REVISION_UNREADABLE, SEVERAL_CHANGES
@@ -82,6 +82,9 @@ async def _no_view() -> None:
 class ConfigurationRoutes(Controller):
     """Answers people who see or change the configuration, and the other servers."""
 
+    name = "configuration"
+    tolerates = ()
+
     def __init__(
         self,
         coordinator: ChangeCoordinator,
@@ -93,7 +96,6 @@ class ConfigurationRoutes(Controller):
     ) -> None:
         """`held_up`: see `Daemon.why_held_up`."""
         super().__init__()
-        self.name = "configuration"
         admin = AccessRole.ADMIN
         self.routes = (
             ApiRoute("/v1/configuration", "Configuration", self._current, least=admin),
@@ -113,12 +115,18 @@ class ConfigurationRoutes(Controller):
         self._former: list[str] = []
         """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
         self._began_with = coordinator.newest().rank
+        self._has_caught_up = False
 
-    async def run(self) -> None:
-        """Keep up with the other servers."""
-        self._former = await asyncio.to_thread(self._find_former)
+    async def step(self) -> StepResult:
+        """Catch up with all other servers, and from then on keep up with them."""
         others = [member for member in self._config.members if member != self._config.me]
-        await self._coordinator.watch(others, is_in_force=self._is_in_force)
+        if self._has_caught_up:
+            await self._coordinator.keep_up(others)
+        else:
+            self._former = await asyncio.to_thread(self._find_former)
+            await self._coordinator.catch_up(others, is_in_force=self._is_in_force)
+            self._has_caught_up = True
+        return StepResult(again_s=await asyncio.to_thread(self._coordinator.keep_up_in_s))
 
     async def show(self) -> ControllerStatus:
         """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""

@@ -233,7 +233,7 @@ class ModuleManager(Controller):
                 tasks.create_task(self._local_routes.run(), name="detours")
                 tasks.create_task(super().run(), name="module logs")
                 if self._former is not None:
-                    tasks.create_task(self._former.drop(), name="mirrors of former modules")
+                    tasks.create_task(self._former.run(), name="mirrors of former modules")
                 for name, supervisor in self._supervisors.items():
                     tasks.create_task(self._begin(supervisor), name=f"module {name}")
                 for name, light in self._lights.items():

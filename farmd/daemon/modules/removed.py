@@ -10,7 +10,6 @@ application has run in this boot, and whose copy is still primary or was never t
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes.mirror_ends import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.boot import disabled_units
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.findings.catalogue.mirror_changes import LEAVING_COPY_IS_PRIMARY
 from farmd.host import systemd
 from farmd.mirror.datapath.copy_state import has_generation, read_record
@@ -40,8 +40,11 @@ _UNDECIDED = (
 )
 
 
-class RemovedMirrors:
+class RemovedMirrors(Controller):
     """Ends the former mirrors on this server."""
+
+    name = "removed mirrors"
+    tolerates = ()
 
     def __init__(
         self,
@@ -57,9 +60,10 @@ class RemovedMirrors:
 
         `moved` are the modules with a mirror on two other nodes.
         """
+        super().__init__()
         self._moved = {module.name: module for module in moved}
         self._mirrors, self._keys, self._known = mirrors, keys, known
-        self._farm_toml, self._folder, self._emit = farm_toml, folder, emit
+        self._farm_toml, self._folder, self._emit_about = farm_toml, folder, emit
         self._told: set[str] = set()
         self._tried: set[str] = set()
         """An application is stopped for the first attempt only: its mirror may stay for days."""
@@ -73,22 +77,21 @@ class RemovedMirrors:
         found = {name for name in unknown if name in self._moved or is_put_aside(self._farm_toml, name)}
         return sorted(found - applied_mirrors(self._farm_toml)) if found else []
 
-    async def drop(self) -> None:
+    async def step(self) -> StepResult:
         """End all former mirrors. A mirror that programs still use is tried again until they have ended."""
-        while left := self.names():
-            for name in left:
-                try:
-                    units = [] if name in self._tried else await self._unstopped(name)
-                    self._tried.add(name)
-                    await self._drop(name, units)
-                except FarmError as error:
-                    if name not in self._told:
-                        text = f"is no longer a module, but its mirror stays: {error}"
-                        if name not in self._tried:
-                            text += _UNDECIDED.format(name)
-                        self._emit(name, "module.mirror_stays", text)
-                    self._told.add(name)
-            await asyncio.sleep(_DROP_S)
+        for name in (left := self.names()):
+            try:
+                units = [] if name in self._tried else await self._unstopped(name)
+                self._tried.add(name)
+                await self._drop(name, units)
+            except FarmError as error:
+                if name not in self._told:
+                    text = f"is no longer a module, but its mirror stays: {error}"
+                    if name not in self._tried:
+                        text += _UNDECIDED.format(name)
+                    self._emit_about(name, "module.mirror_stays", text)
+                self._told.add(name)
+        return StepResult(again_s=_DROP_S if left else UNTIL_WOKEN)
 
     async def _unstopped(self, name: str) -> list[str]:
         """The services that go on here without the mirror. Raises FarmError while nobody knows who is primary."""
@@ -173,4 +176,4 @@ class RemovedMirrors:
         if units and disabled:
             await systemd.set_enabled(disabled, is_enabled=True)
         if units:
-            self._emit(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")
+            self._emit_about(name, "module.let_go", f"is no longer a module: systemd runs {', '.join(units)} as before")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
@@ -18,6 +19,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
@@ -34,13 +36,18 @@ _AGAIN_S = 5.0
 _STANDBY = (ModuleState.SECOND, Readiness.READY)
 
 
-class StandbyTrial:
+class StandbyTrial(Controller):
     """The trials of one module on this node."""
+
+    name = "trial"
+    tolerates = ()
 
     def __init__(self, supervisor: ModuleSupervisor, folder: Path, launcher: Launcher, emit: EmitWithCause) -> None:
         """`folder` is the folder of the module's mirror."""
-        self._supervisor, self._folder, self._launcher, self._emit = supervisor, folder, launcher, emit
-        self._asked = asyncio.Event()
+        super().__init__()
+        self._supervisor, self._folder, self._launcher, self._emit_about = supervisor, folder, launcher, emit
+        self._nightly_s = math.inf
+        """When the nightly trial is due, by the event loop's clock."""
         name = supervisor.config.name
         unit = f"farm-trial@{name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
@@ -73,27 +80,31 @@ class StandbyTrial:
             wanted |= {"user_ids": config.pair.user_ids, "group_ids": config.pair.group_ids}
         replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
         self._running = True
-        self._asked.set()
+        self.wake()
 
-    async def run(self) -> None:
-        """Run the trials that people ask for, and the nightly trial. First finish a trial that a crash has left."""
-        pair = self._supervisor.config.pair
-        at = "" if pair is None else pair.trial_at
-        while True:
-            while self._goes_on():
-                await self._finish()
-            self._asked.clear()
-            try:
-                async with asyncio.timeout(seconds_until(at, datetime.now().astimezone()) if at else None):
-                    await self._asked.wait()
-            except TimeoutError:
-                await asyncio.sleep(1.0)  # The timer may fire early: make sure that the planned minute has begun.
-                try:
-                    if self._supervisor.standing == _STANDBY:
-                        self.begin()
-                except (FarmError, OSError) as error:
-                    why = reason_and_file(error)
-                    self._emit(FAILED, f"cannot be tried on its standby: {why}", why)
+    async def step(self) -> StepResult:
+        """Finish a trial that was asked for, is due tonight, or was left by a crash."""
+        now_s, pair = asyncio.get_running_loop().time, self._supervisor.config.pair
+        if now_s() >= self._nightly_s and not self._goes_on():
+            self._begin_nightly()
+        self._nightly_s = math.inf
+        if self._goes_on():
+            await self._finish()
+        if self._goes_on():
+            return StepResult(again_s=_AGAIN_S)
+        if pair is None or not pair.trial_at:
+            return StepResult()
+        left_s = seconds_until(pair.trial_at, datetime.now().astimezone())
+        self._nightly_s = now_s() + left_s
+        return StepResult(again_s=left_s + 1.0)  # The timer may fire early: make sure that the minute has begun.
+
+    def _begin_nightly(self) -> None:
+        try:
+            if self._supervisor.standing == _STANDBY:
+                self.begin()
+        except (FarmError, OSError) as error:
+            why = reason_and_file(error)
+            self._emit_about(FAILED, f"cannot be tried on its standby: {why}", why)
 
     async def _finish(self) -> None:
         """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
@@ -110,14 +121,13 @@ class StandbyTrial:
                 (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
                 replace_file(self._folder / TRIAL_RESULT, answer_line(1, error))
         if self._goes_on():
-            await asyncio.sleep(_AGAIN_S)
             return
         self._last, self._running = failed or self._read(), False
         text = self._outcome
         if self._last["good"]:
-            self._emit(PASSED, text)
+            self._emit_about(PASSED, text)
         else:
-            self._emit(FAILED, text, f"it {text}")
+            self._emit_about(FAILED, text, f"it {text}")
 
     def _goes_on(self) -> bool:
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))

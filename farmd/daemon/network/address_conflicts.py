@@ -14,7 +14,7 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import readable
 from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, open_wire
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.runtime.controller import EmitEvent
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.filter.routes import peer_macs
@@ -35,19 +35,25 @@ _BELIEVED_S = 60.0
 """Seconds for which a rival stays a problem after its last claim. Neighbours believe a claim about this long."""
 
 
-class AddressConflicts:
+class AddressConflicts(Controller):
     """Hosts that say that they have a VIP."""
+
+    name = "address conflicts"
+    first_s = _HEAR_S  # Lets the host's controller see the interfaces first.
+    tolerates = ()
 
     def __init__(
         self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, emit: EmitEvent
     ) -> None:
         """`config` has the usual virtual MAC."""
+        super().__init__(emit)
         self.config = config
         """The configuration. The host's keeper replaces it, so that it has the virtual MAC that is in use now."""
         self._spare_mac = config.spare_mac
         self._links = tuple(links)
         self._engine = engine
-        self._emit = emit
+        self._peers: set[bytes] | None = None
+        """The MAC addresses of the other nodes at the last step."""
         self._claim_ears: list[socket.socket] = []
         self._claims = select.epoll()
         """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
@@ -81,13 +87,10 @@ class AddressConflicts:
 
     async def run(self) -> None:
         """Listen for claims, and ask the network for rivals, until cancelled."""
-        # Two tasks: asking takes seconds, and the answer to a claim must not wait for that.
-        both = asyncio.create_task(self._hear()), asyncio.create_task(self._ask())
-        try:
-            await asyncio.gather(*both)
-        finally:
-            for task in both:
-                task.cancel()
+        # Two tasks: a step takes seconds, and the answer to a claim must not wait for that.
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._hear(), name="address claims")
+            await super().run()
 
     async def _hear(self) -> None:
         while self.config.filters:
@@ -112,20 +115,23 @@ class AddressConflicts:
             if config.delivery is not Delivery.DIRECTED:
                 await self._name_rivals(self._believe(found))
 
-    async def _ask(self) -> None:
-        await asyncio.sleep(_HEAR_S)  # Lets the host's keeper look at the interfaces first.
-        peers = peer_macs(self.config)
-        while self.config.filters:
-            config, ask_at_s = self.config, monotonic() + _RIVALS_S
-            with suppress(FarmError):
-                answers = await asyncio.to_thread(claims.rivals, config, self._links)
-                # A peer's filter answers with its former MAC address until that peer's farmd has seen the new one.
-                former, peers = peers, peer_macs(config)
-                await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - peers - former})
-            await asyncio.sleep(ask_at_s - monotonic())
-            if self.config.filters:
-                with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.
-                    await asyncio.to_thread(other_interfaces.close, self.config)
+    async def step(self) -> StepResult:
+        """Ask the network who has the VIPs."""
+        if not self.config.filters:
+            return StepResult()
+        config, again_at_s = self.config, monotonic() + _RIVALS_S
+        if self._peers is None:
+            self._peers = peer_macs(config)
+        else:
+            with suppress(FarmError):  # A reload of nftables removes our table, and networks may come later.
+                await asyncio.to_thread(other_interfaces.close, config)
+        with suppress(FarmError):
+            answers = await asyncio.to_thread(claims.rivals, self.config, self._links)
+            # A peer's filter answers with its former MAC address until that peer's farmd has seen the new one.
+            former, self._peers = self._peers, peer_macs(config)
+            ours = former | self._peers
+            await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - ours})
+        return StepResult(again_s=max(again_at_s - monotonic(), 0.0))
 
     def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
         """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""

@@ -97,6 +97,7 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
 ) -> None:
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: {b"\2peer1"})
     monkeypatch.setattr(address_conflicts, "_HEAR_S", 0.0)
+    monkeypatch.setattr(address_conflicts.AddressConflicts, "first_s", 0.0)
     engine, links = FakeEngine(), [MagicMock(mac=b"\2mine1")]
     watch = address_conflicts.AddressConflicts(
         replace(farms.config(), delivery=Delivery.DIRECTED), links, engine, MagicMock()
@@ -134,15 +135,13 @@ def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monk
         nonlocal peers
         peers = {b"second"}
         named.append({mac for _, mac in watch.seen.now()})
-        if len(named) == 3:
-            watch.config = replace(watch.config, delivery=Delivery.EXTERNAL)  # That ends the asking.
         return {farms.VIP4: {b"former", b"second", b"rival!"}}
 
     monkeypatch.setattr(claims, "rivals", ask)
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: peers)
-    monkeypatch.setattr(address_conflicts, "_RIVALS_S", 0.0)
     monkeypatch.setattr("farmd.host.vips.other_interfaces.close", MagicMock())
-    asyncio.run(watch._ask())
+    for _ in range(3):
+        asyncio.run(watch.poll())
     assert named == [set(), {b"rival!"}, {b"rival!", b"former"}]
 
 

@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -106,12 +107,33 @@ def test_a_trial_that_cannot_start_has_not_passed(
         stage.trial.begin()
         if is_full:
             monkeypatch.setattr("farmd.daemon.modules.trial.replace_file", Mock(side_effect=OSError))
-        await stage.trial._finish()
+        await stage.trial.poll()
         assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == ["module.trial_failed"]
         assert not stage.trial.last["good"]
         assert stage.trial.last["text"].endswith("it is masked")
 
     asyncio.run(asyncio.wait_for(story(), 30))
+
+
+@pytest.mark.parametrize("is_standby", [True, False])
+def test_a_standby_is_tried_each_night(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_standby: bool) -> None:
+    async def three_days() -> list[int]:
+        now_s = asyncio.get_running_loop().time
+        clock = SimpleNamespace(now=lambda: datetime(2026, 8, 1, 3, 0) + timedelta(seconds=now_s()))
+        monkeypatch.setattr("farmd.daemon.modules.trial.datetime", clock)
+        stage, minutes = TrialStage(tmp_path, more='trial_at = "03:30"\n'), []
+        if not is_standby:
+            stage.keeper.standing = ModuleState.PRIM, Readiness.READY
+        runs = asyncio.create_task(stage.trial.run())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(3 * 86400):
+                while await stage.told.get():
+                    minutes.append(int(now_s() // 60))
+        runs.cancel()
+        return minutes
+
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        assert runner.run(three_days()) == [30, 30 + 1440, 30 + 2880] * is_standby
 
 
 def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from farmd.base.clock import boot_id
 from farmd.base.errors import Refused, TimedOut
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.daemon.modules import removed
+from farmd.daemon.runtime.controller import UNTIL_WOKEN
 from farmd.mirror.protocol.generation import Cause, Generation, HistoryEntry
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import NodeId
@@ -60,14 +61,18 @@ def _run_farmd(mirrors: AsyncMock, tmp_path: Path) -> Mock:
     """Returns what has got the events."""
     tell = Mock()
     former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell)
-    asyncio.run(former.drop())
+
+    async def until_all_are_gone() -> None:
+        while await former.poll() != UNTIL_WOKEN:
+            pass
+
+    asyncio.run(until_all_are_gone())
     return tell
 
 
 @pytest.fixture
 def units(monkeypatch: pytest.MonkeyPatch) -> AsyncMock:
     monkeypatch.setattr(removed, "systemd", systemd := AsyncMock())
-    monkeypatch.setattr(removed, "_DROP_S", 0.0)
     return systemd
 
 
@@ -109,7 +114,6 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
         return AsyncMock(side_effect=lambda *_: done.append(what))
 
     monkeypatch.setattr(removed, "systemd", MagicMock(**{one: note(one) for one in ("stop", "start", "end_override")}))
-    monkeypatch.setattr(removed, "_DROP_S", 0.0)
     _module_was_removed(tmp_path, before)
     mirrors = _mirrors(tmp_path, record)
     refusals = [Refused("mirror db", "a shell is in it", "Leave it")]
@@ -122,9 +126,8 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
         return True
 
     mirrors.drop.side_effect = drop
-    tell = MagicMock()
 
-    asyncio.run(removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path / "state", tell).drop())
+    tell = _run_farmd(mirrors, tmp_path)
 
     # It is stopped once only: whatever keeps the mirror there may do so for days.
     attempt = ["end_override", "drop"]  # Its units get their own settings back, also where they do not run.
