@@ -163,7 +163,7 @@ class DaemonBackend(ServerBackend):
             raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
     async def _pass_on(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
-        """Give an order about `target` to its own farmd. Raises FarmError."""
+        """Give a command about `target` to its own farmd. Raises FarmError."""
         path = f"/v1/members/{quote(target.name, safe='')}/{command}"
         return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
 
@@ -183,9 +183,9 @@ class DaemonBackend(ServerBackend):
         return await self._command(text, Ready(target.id))
 
     async def _command(self, text: str, request: MemberRequest) -> Operation:
-        """Carry a person's order out, and answer with `text`.
+        """Carry a person's command out, and answer with `text`.
 
-        The answer says so if the order still waits, or if this server's disk may not keep it.
+        The answer says so if the command still waits, or if this server's disk may not keep it.
         """
         if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
             step = (
@@ -203,16 +203,16 @@ class DaemonBackend(ServerBackend):
     async def _check_again(
         self, check: Callable[[Snapshot], None], before: Snapshot, undo: Sequence[MemberRequest]
     ) -> None:
-        """Check an order again after a view has carried it out. If `check` now fails, give `undo` and raise Refused.
+        """Check a command again after a view has carried it out. If `check` now fails, give `undo` and raise Refused.
 
-        Several nodes may get such an order at the same moment. Each node then expects that the others go on serving.
+        Several nodes may get such a command at the same moment. Each node then expects that the others go on serving.
         """
         report = await self._engine.report()
         try:
             check(replace(before, report=report))
         except Refused as error:
             for request in undo:
-                with suppress(Refused):  # Another order has replaced it.
+                with suppress(Refused):  # Another command has replaced it.
                     await self._engine.submit(request, is_lasting=True)
             undone = COMMAND_TAKEN_BACK(subject=error.subject)
             self._events.append("order.undone", undone.text, undone.as_event())
@@ -239,7 +239,7 @@ class DaemonBackend(ServerBackend):
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
         said = f"{member} has the weight {weight}{where}"
-        each = groups if len(groups) < len(self._config.groups) else [None]  # None: one order sets all groups.
+        each = groups if len(groups) < len(self._config.groups) else [None]  # None: one command sets all groups.
         done = await asyncio.gather(*(self._command(said, SetWeight(target.id, weight, index)) for index in each))
         if weight == 0 and (view := now.report.view) is not None:
             undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]

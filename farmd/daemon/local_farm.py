@@ -81,7 +81,7 @@ class LocalFarm:
         self._facts = facts
         self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._emit = daemon.events, daemon.emit
-        self._telling_filter: asyncio.Task[None] | None = None
+        self._last_census: asyncio.Task[None] | None = None
         emit, keys = daemon.emit, keys_of(config, configs.current.ring)
         end_early_bind(config.run_dir)
         fence = filter_ or self._lone_fence()
@@ -167,7 +167,7 @@ class LocalFarm:
         return self._facts if self._host is None else self._host.interfaces()
 
     def _emit_start(self) -> None:
-        """Tell what happened while no farmd ran, and where the filter is attached."""
+        """Log what happened while no farmd ran, and where the filter is attached."""
         for event in self._configs.missed:
             if event["type"] != UNWRITTEN:
                 self._on_event(event)
@@ -221,8 +221,8 @@ class LocalFarm:
 
     async def end(self, ending: Ending) -> None:
         """Let the census finish, and close the ports for monitoring."""
-        if self._telling_filter is not None:
-            await self._telling_filter
+        if self._last_census is not None:
+            await self._last_census
         await self._ports.end(ending)
 
     def _module_here(self, name: str) -> ModuleHere | None:
@@ -262,6 +262,6 @@ class LocalFarm:
             self._on_in_force()
         elif config_id == configs.newest.id:
             if self._filter is not None:
-                telling = self._census.update_filter(configs.newest.config, configs.newest.ring.hash_key)
-                self._telling_filter = asyncio.create_task(telling, name="last census")
+                census = self._census.update_filter(configs.newest.config, configs.newest.ring.hash_key)
+                self._last_census = asyncio.create_task(census, name="last census")
             self._daemon.start_again()

@@ -123,7 +123,7 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
-    newest, files, told = load_at_start(
+    newest, files, put_aside = load_at_start(
         arguments.config, as_ordered=arguments.as_ordered
     )  # From here on, somebody may have edited the files on the disk.
     config = newest.config
@@ -131,8 +131,8 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
     daemon = _daemon(arguments, config.server, nodes, config.members)
-    if told:
-        daemon.emit("configuration.edited", told)
+    if put_aside:
+        daemon.emit("configuration.edited", put_aside)
     daemon.guard = Authenticator(newest.ring)
     daemon.guard.may_administer = nodes.may_administer
     daemon.add(nodes)

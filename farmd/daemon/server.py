@@ -113,7 +113,7 @@ class Daemon:
         return warned
 
     def edits_aside(self) -> list[Path]:
-        """Edits that a reload does not read, though the person who orders it may mean them."""
+        """Edits that a reload does not read, though the person who asks for it may mean them."""
         return edits_aside(self._config_path)
 
     def reload_revision(self) -> None:

@@ -8,9 +8,9 @@ from farmd.daemon.mirrors.manager import Mirrors
 
 
 class FakeAgent(Mirrors):
-    """`order` records the commands that would go to the agent. `status` and `is_replaced` return what a test sets."""
+    """`command` records the commands that would go to the agent. `status` and `is_replaced` return what a test sets."""
 
     def __init__(self, folder=Path("/nonexistent")):
         super().__init__(folder, MagicMock(), MagicMock())
-        for call in ("status", "order", "is_replaced", "ensure", "update", "keep_running", "drop"):
+        for call in ("status", "command", "is_replaced", "ensure", "update", "keep_running", "drop"):
             setattr(self, call, AsyncMock())

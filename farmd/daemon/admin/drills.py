@@ -147,8 +147,8 @@ class Drills(Controller):
             back = f"The drill has moved it back to {first}"
             try:
                 await self._swap(module, second, first, by)
-            except FarmError as hindrance:
-                back = f"The drill could not move it back: {hindrance.cause}"
+            except FarmError as failure:
+                back = f"The drill could not move it back: {failure.cause}"
             raise DRILL_FAILED.error(module=module, cause=error.cause, back=back) from error
         await self._swap(module, second, first, by)
         ways = (there, await self._timed(module, second, first))
@@ -263,8 +263,8 @@ class ModulesHere(Protocol):
     def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
         """The module's state on this node."""
 
-    async def order(self, name: str, verb: str, cause: str) -> Operation:
-        """Give the module an order. Raises FarmError."""
+    async def command(self, name: str, verb: str, cause: str) -> Operation:
+        """Give the module a command. Raises FarmError."""
 
 
 class TimedSwaps(Controller):
@@ -296,7 +296,7 @@ class TimedSwaps(Controller):
 
     async def _begin(self, request: Request) -> Operation:
         name = str(request.path_params["module"])
-        done = await self._modules.order(name, "swap", "")
+        done = await self._modules.command(name, "swap", "")
         module = next(one for one in self._config.modules if one.name == name)
         # Behind a balancer this node may not be able to reach the VIP as a client does.
         check = clients_check(module) if self._config.filters else None
@@ -340,8 +340,8 @@ class TimedSwaps(Controller):
                     if is_here and readiness is not Readiness.READY:
                         continue  # The application may still answer this node, but no other client gets in.
                     has_left = not is_here
-                    if trouble := await self._ask(module, check, is_here=is_here):
-                        in_a_row, result["trouble"] = 0, trouble
+                    if cause := await self._ask(module, check, is_here=is_here):
+                        in_a_row, result["trouble"] = 0, cause
                         continue
                     before_s, answered_s = answered_s, time.monotonic()
                     result["pause_ms"] = max(result["pause_ms"], round((answered_s - before_s) * 1000))

@@ -57,9 +57,9 @@ class NodeSeries:
         """Both series for `unpack`, run-length encoded because shares seldom change."""
         return [[(len(list(same)), one) for one, same in groupby(kept)] for kept in (self._fine, self._coarse)]
 
-    def unpack(self, told: Sequence[Sequence[tuple[int, NodeNumbers]]]) -> None:
+    def unpack(self, packed: Sequence[Sequence[tuple[int, NodeNumbers]]]) -> None:
         """Continue the series that `packed` returned."""
-        for kept, runs in zip((self._fine, self._coarse), told, strict=True):
+        for kept, runs in zip((self._fine, self._coarse), packed, strict=True):
             for count, one in runs:
                 kept.extend([one] * count)
 

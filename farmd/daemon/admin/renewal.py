@@ -121,7 +121,7 @@ class MirrorRenewal(Controller):
             self._moved[name] = RenewalStep.LEAVE
             try:
                 with given("farmd"):  # Programs expect `by` in the event of a command.
-                    await self._modules.order(name, "swap", "its mirror has to run the upgraded farmd")
+                    await self._modules.command(name, "swap", "its mirror has to run the upgraded farmd")
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:
                 text = f"{name} cannot move for the upgrade: {error.cause}"

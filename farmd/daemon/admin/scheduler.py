@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders for later, such as for the night: kept on this server's disk, and given on time in their planner's name."""
+"""Commands for later, such as for the night: kept on this server's disk, and given on time in their planner's name."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _PATH = re.compile(r"/v1/[!-~]+")
 _POLL_S = 30.0
 """Longest sleep, because the wall clock may be set meanwhile."""
 _LATE_S = 900.0
-"""An order that is overdue by more than this is dropped: the server was off at its time."""
+"""A command that is overdue by more than this is dropped: the server was off at its time."""
 _ANSWER_S = 60.0
 _MOST = 50
 
@@ -60,7 +60,7 @@ class ScheduleBody:
 
 
 class Scheduler(Controller):
-    """Keeps this server's planned orders, and gives each at its time."""
+    """Keeps this server's planned commands, and gives each at its time."""
 
     name = "planned"
     every_s = _POLL_S

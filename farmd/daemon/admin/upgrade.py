@@ -87,7 +87,7 @@ class PackageUpgrade(Controller):
         """When the last upgrade that needs no event wrote its progress."""
 
     async def step(self) -> StepResult:
-        """Log the end of each upgrade of all servers that was ordered at this server's console."""
+        """Log the end of each upgrade of all servers that was started at this server's console."""
         if self._seen_at is None:
             self._seen_at = self._progress_changed_at()
         elif self._progress_changed_at() != self._seen_at and not (await systemd.show(UNIT_OF_ALL)).runs:
@@ -102,7 +102,7 @@ class PackageUpgrade(Controller):
             self._emit("upgrade.ended", text.splitlines()[-1])
 
     async def _show(self, _: Request) -> Mapping[str, Any]:
-        """Which version is installed here, how its upgrade goes, and that of all servers if it was ordered here.
+        """Which version is installed here, how its upgrade goes, and that of all servers if it was started here.
 
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
@@ -210,14 +210,14 @@ async def _installed() -> tuple[str, str]:
     """The version of this server's farmd, and `Package.files` of its package: empty without a whole one."""
     match layout.installed_kind():
         case Kind.DEB:
-            told = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
-            version, _, status = told.strip().partition(" ")
+            output = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
+            version, _, status = output.strip().partition(" ")
             is_whole = status == "installed"  # Else dpkg was interrupted.
             return version, hashlib.sha256(await asyncio.to_thread(_SUMS.read_bytes)).hexdigest() if is_whole else ""
         case Kind.RPM:
-            told = await _run("rpm", "--query", r"--queryformat=farmd %{VERSION} %{SHA256HEADER}\n", "farmd")
+            output = await _run("rpm", "--query", r"--queryformat=farmd %{VERSION} %{SHA256HEADER}\n", "farmd")
             # While rpm works, or after it was interrupted, it lists both versions.
-            *others, (_, version, files) = (line.split() for line in told.splitlines() if line.startswith("farmd "))
+            *others, (_, version, files) = (line.split() for line in output.splitlines() if line.startswith("farmd "))
             return version, "" if others else files
         case _:
             return __version__, ""

@@ -134,6 +134,6 @@ class ServerBackend:
 
 
 def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) -> FarmStatus:
-    """`status` with the data of each part, under the part's name."""
+    """`status` with the data of each controller, under its name."""
     more = {name: list(controller.data) for name, controller in shown.items()}
     return cast(FarmStatus, {**status, **more})

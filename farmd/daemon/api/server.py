@@ -125,7 +125,7 @@ def build(
 ) -> Starlette:
     """The API as an ASGI application in front of `backend`, with `more` paths of the daemon's parts.
 
-    `guard` identifies callers. An order that logs no event of its own is logged through `emit`.
+    `guard` identifies callers. A command that logs no event of its own is logged through `emit`.
     """
     api = _Api(backend, guard or Authenticator(), emit)
     handlers: Mapping[Any, Any] = {

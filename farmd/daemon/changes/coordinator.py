@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the cluster's files alike on all servers: carries out orders to change them, and fetches missed changes.
+"""Keeps the cluster's files alike on all servers: carries out commands to change them, and fetches missed changes.
 
 A change is first checked on every server that can be reached, then given to all of them. Each server reads it as after
 `farmctl reload`: a view puts it in force once all members have it. A server that was away asks the others when its
@@ -137,7 +137,7 @@ class ChangeCoordinator:
         """`basis`, parsed for this server. It lacks edits of farm.toml that are not in force."""
         return parse_here(self.basis().files, self.farm_toml)
 
-    # -- orders of people -----------------------------------------------------------------------------------------
+    # -- commands of people -----------------------------------------------------------------------------------------
 
     async def change(
         self,
@@ -335,7 +335,7 @@ class ChangeCoordinator:
             self._note_unfit(new, error.cause if is_member else "", text)
 
     def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:
-        """Set `unfit`. The event is told once, though this server tries the revision again and again."""
+        """Set `unfit`. The event is emitted once, though this server tries the revision again and again."""
         if self.unfit != (revision.rank, why):
             self.unfit = revision.rank, why
             self._emit("configuration.rejected", event_text)

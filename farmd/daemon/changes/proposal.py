@@ -49,12 +49,12 @@ class Proposal:
     key: KeyRing | None = None
     keys_in_use: Sequence[KeyRing] = ()
     """What the other servers may have; empty if there is nobody to lose."""
-    ordered: FarmConfig | None = None
+    requested: FarmConfig | None = None
     """What comes without this change: by an earlier reload, by the newest revision, or by the timed undo."""
     is_accepted: bool = False
     """`after` itself has passed an earlier reload."""
     may_end: Collection[str] = ()
-    """The mirror modules whose end somebody has ordered."""
+    """The mirror modules whose end somebody has asked for."""
     returning: Sequence[str] = ()
     """New members that an earlier change has removed."""
     has_undo: bool = False

@@ -67,7 +67,7 @@ class Reloader:
             heard=heard,
             key=newest.ring,
             keys_in_use=[accepted.ring] if len(heard) > 1 else [],  # Who hears nobody may be getting the right key.
-            ordered=accepted.config,
+            requested=accepted.config,
             is_accepted=newest.id == accepted.id,
             may_end=may_end,
         )

@@ -55,7 +55,7 @@ def check_revision(
         heard=dict.fromkeys(heard, 0),
         key=key,
         keys_in_use=keys,
-        ordered=undone,
+        requested=undone,
         may_end=mirrors_of(before) - mirrors_of(undone or before),
         returning=_returning(old.files, new, coordinator.archive) if via is Via.APPLY and not alone else (),
         has_undo=has_undo,

@@ -209,15 +209,15 @@ class ConfigurationRoutes(Controller):
         known = await asyncio.to_thread(self._coordinator.archive.all)
         one = await asyncio.to_thread(self._coordinator.archive.find, request.path_params["number"])
         before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
-        changes = told = difference(before, one.files)
+        changes = with_warnings = difference(before, one.files)
         if changes and one.rank == known[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
             with suppress(FarmError):  # The previous revision's files may no longer be valid.
-                told = await asyncio.to_thread(self._changes, before, one.files)
+                with_warnings = await asyncio.to_thread(self._changes, before, one.files)
         return {
             "revision": await asyncio.to_thread(self._coordinator.archive.summary, one),
             "farm_toml": one.files.farm_toml,
             "difference": changes,
-            "with_warnings": told,
+            "with_warnings": with_warnings,
         }
 
     async def _change(self, request: Request, body: ChangeBody) -> Mapping[str, Any]:

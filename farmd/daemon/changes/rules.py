@@ -150,11 +150,11 @@ def _revives_no_mirror(change: Proposal) -> None:
 
 
 def _keeps_mirror_contents(change: Proposal) -> None:
-    was, ordered = (
-        {one.name: one.pair for one in each.modules} for each in (change.before, change.ordered or change.before)
+    was, requested = (
+        {one.name: one.pair for one in each.modules} for each in (change.before, change.requested or change.before)
     )
     for module in change.after.modules:
-        if module.pair != ordered.get(module.name):  # Else revisions have removed the module, and added it again.
+        if module.pair != requested.get(module.name):  # Else revisions have removed the module, and added it again.
             check_contents(module.name, was.get(module.name), module.pair)
             if move := standby_move(module.name, was.get(module.name), module.pair):  # No server has checked it.
                 raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module.name, stays=move.stays)
@@ -187,14 +187,14 @@ def _applies_no_untested_port(change: Proposal) -> None:
 
 def _reloads_no_untested_port(change: Proposal) -> None:
     """A server that hears nobody may have missed both changes, and must be able to follow the others."""
-    after, accepted = change.after, change.ordered or change.before
+    after, accepted = change.after, change.requested or change.before
     is_accepted = after.port == accepted.port and not needing_new_engine(accepted, after)
     if len(change.heard) > 1 and not is_accepted and needing_new_engine(change.before, after):
         _refuse_new_port(change.before, after)
 
 
 def _rolls_back_to_no_untested_port(change: Proposal) -> None:
-    before, after, undone = change.before, change.after, change.ordered or change.before
+    before, after, undone = change.before, change.after, change.requested or change.before
     if not (needing_new_engine(before, after) and has_majority(before.voters, change.heard)):
         return  # Without a majority nobody may serve already, and this rollback may be the remedy.
     if undone.port != after.port or not needing_new_engine(before, undone):  # Otherwise the undo takes the same risk.

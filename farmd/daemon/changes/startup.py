@@ -88,7 +88,7 @@ def _keys_in_use(archive: RevisionArchive, used: ClusterFiles, stored: KeyedConf
 
 
 def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
-    """Refused if `files` would end or change a mirror that farmd last came up with, and no order has.
+    """Refused if `files` would end or change a mirror that farmd last came up with, and no command has.
 
     `edited` is their parsed form.
     """
@@ -106,7 +106,7 @@ def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterF
         # A revision that takes a mirror away puts its files aside.
         if (name not in mirrors_of(applied) and is_put_aside(path, name)) or is_removed_by_reload(edited, name)
     ]
-    rules.check(Proposal(Via.START_MODULES, before, edited, ordered=applied, may_end=may_end))
+    rules.check(Proposal(Via.START_MODULES, before, edited, requested=applied, may_end=may_end))
 
 
 def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:

@@ -33,19 +33,19 @@ from farmd.model.view import View
 _POLL_S = 0.25
 _MARK = "departs"
 """A file in the state folder. It exists while this node waits to leave. It holds the server's boot id, the deadline in
-CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the order had `force`.
+CLOCK_BOOTTIME nanoseconds, and `_FORCED` if the command had `force`.
 """
 _FORCED = " forced"
 _TURN_S = 1.0
 """Nodes that leave together do so in the order of their numbers, this many seconds apart.
 
 Each node must see that the previous node has left, before it decides whether the farm can do without it.
-The lowest node waits one turn, too: another node may have got its order earlier, and be leaving right now.
+The lowest node waits one turn, too: another node may have got its command earlier, and be leaving right now.
 """
 _RESTART_S = 30.0
 """A farmd that starts this long after the deadline drops the departure: it was started to bring its node back."""
 _HANDOVER_NS = 20_000_000_000
-"""How long a module gets to move to another node, even if the order was to leave at once."""
+"""How long a module gets to move to another node, even if the command was to leave at once."""
 _PATIENCE_S = 1.0
 """How long a leave waits for the disk, and for the other of two servers. Then it goes on without their answer."""
 
@@ -69,7 +69,7 @@ async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
 
 
 class Departure:
-    """Takes this node out of the farm. A second order replaces the first order's deadline.
+    """Takes this node out of the farm. A second command replaces the first command's deadline.
 
     The view names the departure, and drains the node for it. `ready` on any node takes the departure out of the view,
     and then this node stays. Other nodes may leave or fail while this one waits. So it asks again at the end whether
@@ -186,7 +186,7 @@ class Departure:
                 self._has_polled.set()
             except FarmError:
                 # Try again. Either the engine has died, and the supervisor replaces it. Or a `ready` has replaced the
-                # request at once; then the departure counts as the later order.
+                # request at once; then the departure counts as the later command.
                 pass
             if self._left_ns() <= 0:
                 break
@@ -266,7 +266,7 @@ class Departure:
         return self._me in view.drained and not any(view.weight(group, self._me) for group in groups)
 
     async def _write_mark(self) -> None:
-        """Write the mark if it has changed. If the disk refuses, the next look tries again."""
+        """Write the mark if it has changed. If the disk refuses, the next poll tries again."""
         if (text := f"{boot_id()} {self._until_ns}{_FORCED * self._is_forced}") != self._written:
             self._written = text
             try:

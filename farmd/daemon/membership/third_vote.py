@@ -58,7 +58,7 @@ from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY
 
 _POLL_S = 1.0
-"""Seconds between questions to the engine when it tells nothing: a new engine may have started."""
+"""Seconds between questions to the engine when it reports nothing: a new engine may have started."""
 _ANSWER_S = 3.0
 _TRY_WRITE_NS = 600 * 10**9
 """How often a server tries a write while it needs no vote. Seldom: S3 bills each write, and etcd keeps each one."""
@@ -167,11 +167,11 @@ class ThirdVoteController(Controller):
 
     async def show(self) -> ControllerStatus:
         """Whether the store answers. People must know that before a failover needs it."""
-        trouble = self._error or self._write_error
+        cause = self._error or self._write_error
         findings = [moving] if (moving := await self._change.finding()) else []
-        if trouble:
-            findings.append((TIEBREAKER_DOWN_ALONE if self._is_needed else TIEBREAKER_DOWN)(cause=trouble))
-        return ControllerStatus((ThirdVoteData(store=self._config.third_vote, answers=not trouble),), findings=findings)
+        if cause:
+            findings.append((TIEBREAKER_DOWN_ALONE if self._is_needed else TIEBREAKER_DOWN)(cause=cause))
+        return ControllerStatus((ThirdVoteData(store=self._config.third_vote, answers=not cause),), findings=findings)
 
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
@@ -257,7 +257,7 @@ class ThirdVoteController(Controller):
         try:
             store.swap(name, held, secrets.token_hex().encode())
             self._write_error, self._next_write_ns = "", boot_ns() + _TRY_WRITE_NS
-        except PeerError as error:  # The next look tries again. A failed read would be repeated at once.
+        except PeerError as error:  # The next poll tries again. A failed read would be repeated at once.
             self._write_error, self._next_write_ns = f"It can read but not write {error}", 0
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:

@@ -67,7 +67,7 @@ from farmd.stories.book import UNWATCHED
 _REGISTER_S = 2.5
 """Seconds to wait for an agent that reads its register: longer than a store may take to answer."""
 _COMMAND_S = 45.0
-"""Seconds to wait for an order: longer than the agent's own limit (`farmd.mirror.node.calls.ORDER_S`)."""
+"""Seconds to wait for a command: longer than the agent's own limit (`farmd.mirror.node.calls.REQUEST_S`)."""
 _STATUS_S = 1.0
 """Seconds to wait for an agent's status. It is short, so that a hanging mirror does not delay `farmctl status`."""
 _SINGLE_STATUS_S = 10.0
@@ -141,7 +141,7 @@ class MirrorsModule:
 
 
 class Mirrors(Controller):
-    """This server's mirrors: keeps their processes, passes orders on to them."""
+    """This server's mirrors: keeps their processes, passes commands on to them."""
 
     name = "mirrors"
     every_s = 1.0
@@ -195,7 +195,7 @@ class Mirrors(Controller):
             await asyncio.gather(*running, return_exceptions=True)
 
     async def step(self) -> StepResult:
-        """Begin to look after new mirrors."""
+        """Begin to keep new mirrors."""
         for name in self.names():
             if name not in self._running:
                 work = self._process(name).run(partial(self._is_wanted, name))
@@ -310,7 +310,7 @@ class Mirrors(Controller):
             raise MIRROR_HAS_MODULE.error(mirror=name)
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
-        return await self.order(name, verb, body)
+        return await self.command(name, verb, body)
 
     async def _start(self, name: str) -> Mapping[str, Any]:
         """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
@@ -341,7 +341,7 @@ class Mirrors(Controller):
         self._want(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
         try:
-            answer = await self.order(name, "stop", body)
+            answer = await self.command(name, "stop", body)
         except DaemonUnreachable:
             self._process(name).failure = None  # Do not repeat why a start failed: that may be fixed by now.
             if was_wanted:
@@ -358,7 +358,7 @@ class Mirrors(Controller):
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
-        has_begun = await self._launcher.runs(program)  # An earlier order began it, perhaps before a reload.
+        has_begun = await self._launcher.runs(program)  # An earlier command began it, perhaps before a reload.
         if not has_begun:
             os.close(await asyncio.to_thread(lock, folder / "lock", _END_S))  # refused while the mirror runs
         warnings = await asyncio.to_thread(check_removal, config, folder, force=force or has_begun)
@@ -390,8 +390,8 @@ class Mirrors(Controller):
         self._emit("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
-    async def order(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
-        """Give an order and wait until it is carried out. Raises FarmError with the reason of a refusal."""
+    async def command(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
+        """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
             for _ in range(
                 round(_START_S * self._slack / _POLL_S)
@@ -418,20 +418,20 @@ class Mirrors(Controller):
         """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
         wanted, process = self._is_wanted(name), self._process(name)
         try:
-            told = (await process.ask("status", within_s=within_s))["data"]
-            told.setdefault("outdated", True)  # An agent of the previous release does not say it.
+            status = (await process.ask("status", within_s=within_s))["data"]
+            status.setdefault("outdated", True)  # An agent of the previous release does not say it.
         except DaemonUnreachable:
-            told = stopped_status(self.folder(name))
+            status = stopped_status(self.folder(name))
             if (first := FirstAgent(self.folder(name))).runs():
-                told["why"] = first.why
+                status["why"] = first.why
             elif wanted and (failure := process.failure):
-                told["why"] = ". ".join(filter(None, (failure.cause, disk_advice(failure))))
+                status["why"] = ". ".join(filter(None, (failure.cause, disk_advice(failure))))
             elif wanted:
-                told["why"] = "farmd is starting it. If this persists, see `farmctl events`"
+                status["why"] = "farmd is starting it. If this persists, see `farmctl events`"
         except FarmError as error:
-            told = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
-        said = {key: self._named(name, told[key]) for key in ("why", "trouble") if told.get(key)}
-        return cast(AgentStatus, {**told, **said, "wanted": wanted, "serving": is_serving(told)})
+            status = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
+        said = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
+        return cast(AgentStatus, {**status, **said, "wanted": wanted, "serving": is_serving(status)})
 
     def names(self) -> list[str]:
         """All mirrors of this server."""
@@ -489,7 +489,7 @@ class Mirrors(Controller):
         return text
 
     def _finding(self, status: AgentStatus) -> Finding | None:
-        """What is wrong with a mirror. It is about the other server if the only trouble is that it is gone."""
+        """What is wrong with a mirror. It is about the other server if the only failure is that it is gone."""
         name, peer = status["name"], status.get("peer", {"connected": True})
         module = self._modules.get(name)
         found = mirror_finding(status, has_module=module is not None)

@@ -95,8 +95,8 @@ def path_findings(status: AgentStatus) -> Iterator[Finding]:
     """Places where programs write past the mirror. They are problems even if the mirror is not meant to run."""
     if folders := status.get("outside"):
         yield LINK_LEAVES_MIRROR(mirror=status["name"], folders=folders)
-    if trouble := status.get("cover_trouble"):
-        yield UNGUARDED_DIRECTORY(mirror=status["name"], cause=trouble)
+    if cause := status.get("cover_trouble"):
+        yield UNGUARDED_DIRECTORY(mirror=status["name"], cause=cause)
 
 
 def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding | None:
@@ -113,7 +113,7 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     if status.get("image_full"):
         return MIRROR_IMAGE_FULL(mirror=mirror, directory=status["directory"])
     if status.get("trouble"):
-        found = _trouble(status)
+        found = _agents_finding(status)
         said = status.get("findings")
         return found.variant(code=said[0]["code"], runbook=said[0]["runbook"]) if said else found
     if status.get("is_module_stopped"):
@@ -125,17 +125,17 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
 
 
-def _trouble(status: AgentStatus) -> Finding:
+def _agents_finding(status: AgentStatus) -> Finding:
     """What the agent itself has found."""
-    mirror, trouble, is_primary = status["name"], status["trouble"], status["role"] == "primary"
+    mirror, cause, is_primary = status["name"], status["trouble"], status["role"] == "primary"
     if is_primary and not status["serving"]:
-        return MIRROR_TROUBLE_SUSPENDED(mirror=mirror, trouble=trouble, why=status["why"])
+        return MIRROR_TROUBLE_SUSPENDED(mirror=mirror, trouble=cause, why=status["why"])
     halted = status["why"] if status.get("resync_halted") else ""
     kind = MIRROR_TROUBLE_ONE_REPLICA if is_primary and not (status["in_sync"] or halted) else MIRROR_TROUBLE
     is_down = status.get("disk_hangs") or (status.get("has_failover_trouble") and not status["serving"])
     if is_down or _is_secondary_full(status):
         kind = kind.variant(severity=Severity.ERROR)
-    return kind(mirror=mirror, trouble=trouble, halted=halted)
+    return kind(mirror=mirror, trouble=cause, halted=halted)
 
 
 def _is_secondary_full(status: AgentStatus) -> bool:
@@ -156,16 +156,16 @@ def is_serving(status: AgentStatus) -> bool:
 
 def stopped_status(folder: Path) -> dict[str, Any]:
     """A mistake in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
-    told: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
+    status: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
     with suppress(FarmError):
         config = load_or_recall(folder)
-        told = config.stopped
+        status = config.stopped
         # A mirror without a record was never started: programs still use its directories.
         if (folder / "record").exists() and (paths := uncovered(config)):
             are = f"{', '.join(map(str, paths))} {'are' if paths[1:] else 'is'}"
-            told["cover_trouble"] = f"{are} not covered, so what programs write there is not replicated"
+            status["cover_trouble"] = f"{are} not covered, so what programs write there is not replicated"
     try:
         load(folder)
     except FarmError as error:
-        told["why"] = f"{error.subject}: {error.cause}. {error.next_step.rstrip('.')}"
-    return told
+        status["why"] = f"{error.subject}: {error.cause}. {error.next_step.rstrip('.')}"
+    return status

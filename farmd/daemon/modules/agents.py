@@ -51,7 +51,7 @@ class _Duty(Enum):
     STOPPED = auto()
 
 
-class AgentKeeper(Controller):
+class OcfAgents(Controller):
     """One module's agents on this node. Their calls run in a task that each change of duty ends."""
 
     name = "agents"
@@ -201,7 +201,7 @@ class AgentKeeper(Controller):
         self._repairs[agent.name] = 0
         self._note_end(end := await self._calls.ask(agent, "start"))
         if end.is_good:
-            self._tell("module.routed", f"has its VIP routed here by agent {agent.name}")
+            self._emit_about("module.routed", f"has its VIP routed here by agent {agent.name}")
 
     async def _compare(self, agent: OcfAgent) -> None:
         seen = await self._calls.ask(agent, "monitor")
@@ -217,7 +217,7 @@ class AgentKeeper(Controller):
             return
         self._repairs[agent.name] += 1
         if self._repairs[agent.name] < _MOST_REPAIRS:
-            self._tell("module.route_repaired", f"has its VIP routed back here: {seen.text}")
+            self._emit_about("module.route_repaired", f"has its VIP routed back here: {seen.text}")
         else:
             self._note(agent, ResourceState.DOWN, f"something undoes each repair: {seen.text}")
 
@@ -230,7 +230,7 @@ class AgentKeeper(Controller):
         if end.is_good and not agent.routes_vip:  # A wrong route is the owner's to repair.
             stop = await self._supervisor.agents.stop_stray(agent, self._is_forbidden)
             if stop is not None and stop.is_good:
-                self._tell("module.stray", f"had to stop agent {agent.name}: it runs on one server at a time")
+                self._emit_about("module.stray", f"had to stop agent {agent.name}: it runs on one server at a time")
             elif stop is not None:
                 end, is_fit = stop, False
         text = f"agent {agent.name} could start here" if is_fit else end.text
@@ -245,7 +245,7 @@ class AgentKeeper(Controller):
         if agent.name in self._routed:
             self._routed.remove(agent.name)
             if not (end := await self._calls.ask(agent, "stop")).is_good:
-                self._tell("module.script_failed", end.text)
+                self._emit_about("module.script_failed", end.text)
 
     async def _of_peers(self) -> list[Finding]:
         """What the probes of other nodes have found: of a mirror's other node, or of some that are not well."""
@@ -270,5 +270,5 @@ class AgentKeeper(Controller):
     def _note(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
         self._seen[agent.name] = CheckData(resource=f"ocf.{agent.name}", state=state, text=text)
 
-    def _tell(self, kind: str, text: str) -> None:
+    def _emit_about(self, kind: str, text: str) -> None:
         self._emit(kind, f"{self._module.name} {text}", {"module": self._module.name})

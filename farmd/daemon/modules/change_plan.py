@@ -18,7 +18,7 @@ from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.config.toml_text import read_text, with_top_values
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import MirrorModule
-from farmd.daemon.modules.plan import look_there, refuse_closed_ports, refuse_unfit_standby, undecided
+from farmd.daemon.modules.plan import examine_other, refuse_closed_ports, refuse_unfit_standby, undecided
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY, KEY_NOT_REWRITTEN
 from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
@@ -56,7 +56,7 @@ async def plan_change(
         data["notes"].append(f"{here.peer} stops being the standby, and keeps its files as they are then")
         data["notes"] += [str(one)] if (one := undecided(config, module.name, new.nodes)) else []
     if lacking:
-        there = await look_there(nodes, standby, lacking, config.path, is_new=False)
+        there = await examine_other(nodes, standby, lacking, config.path, is_new=False)
         data["notes"].append(there.note)
         data["loses"] = there.loses
     if module.source == MODULE_FILE:

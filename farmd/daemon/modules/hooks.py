@@ -67,8 +67,8 @@ class ModuleHooks(Controller):
 
     async def _run(self, name: str, command: str, user: str) -> None:
         try:
-            trouble = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).trouble
+            failure = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).trouble
         except (FarmError, OSError, RuntimeError, ValueError) as error:
-            trouble = f"{name} cannot be run: {reason(error)}"
-        if trouble:
-            self._emit_about("module.script_failed", trouble, trouble)
+            failure = f"{name} cannot be run: {reason(error)}"
+        if failure:
+            self._emit_about("module.script_failed", failure, failure)

@@ -136,7 +136,7 @@ class MirrorChange:
         self._is_grown, self._growth_failure, self._next_try_s = False, "", 0.0
         if self._in_force != self._layout:
             try:
-                await self._mirrors.order(self._name, "check-change", {})
+                await self._mirrors.command(self._name, "check-change", {})
             except BadRequest:
                 raise CHANGE_NEEDS_NEW_AGENT.error(module=self._name) from None
             self._failure, self._is_commanded = "", True
@@ -201,7 +201,7 @@ class MirrorChange:
             self._failure = reason_and_file(error)
         if as_primary:
             with suppress(FarmError):  # The takeover machine does the same, but first waits for the other node.
-                await self._mirrors.order(self._name, "promote", {"by_itself": True})
+                await self._mirrors.command(self._name, "promote", {"by_itself": True})
         if not self._failure:
             self._in_force = self._layout
             self._emit("module.mirror_changed", f"mirrors {listed([*map(str, self._wanted.paths)])} from now on")
@@ -216,7 +216,7 @@ class MirrorChange:
     async def _grow(self, had_bytes: int) -> None:
         size_bytes = self._wanted.image_bytes
         try:
-            await self._mirrors.order(self._name, "grow", {"image_bytes": size_bytes})
+            await self._mirrors.command(self._name, "grow", {"image_bytes": size_bytes})
         except BadRequest:  # The agent is of the previous release.
             self._growth_failure = str(CHANGE_NEEDS_NEW_AGENT(module=self._name)) if had_bytes < size_bytes else ""
         except FarmError as error:

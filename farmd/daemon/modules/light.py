@@ -19,7 +19,7 @@ from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import HookState
-from farmd.daemon.modules.agents import AgentKeeper
+from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
@@ -42,13 +42,13 @@ _HURRY_S, _HURRIED_S = 1.0, 0.05
 WILLS = "light"
 """A folder beside the engine's socket. Its files say how to end this node's jobs while farmd does not run."""
 _BEGINS_S = 3.0
-"""Seconds that a keeper needs to find its application after a restart of farmd. After a boot it may need minutes."""
+"""Seconds that a supervisor needs to find its application after farmd's restart. After a boot it may be minutes."""
 _LAST_RESORT_S = 3.0
 """A node whose agents fail their probes offers itself when the module has had no owner for this long."""
 
 
 class LightModule(Controller):
-    """Tells a module's keeper whether the view lets it run here, and tells the engine how the module is here."""
+    """Tells a module's supervisor whether the view lets it run here, and tells the engine how the module is here."""
 
     name = "light module"
     every_s = 0.5
@@ -71,7 +71,7 @@ class LightModule(Controller):
         self._hooks = ModuleHooks(supervisor, config.run_dir, emit)
         starts = map(supervisor.scripts.has, ("start_both", "start_prim", "start_sec"))
         self._has_job = bool(module.services or module.application_agents) or any(starts) or not module.floating
-        self.agents: AgentKeeper | None = None
+        self.agents: OcfAgents | None = None
         self._owned_s = time.monotonic()
         """When the module last had an owner."""
         self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)

@@ -16,7 +16,7 @@ from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
-from farmd.daemon.modules.agents import AgentKeeper
+from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.light import WILLS, LightModule
 from farmd.daemon.modules.pair import MirrorModule
@@ -153,7 +153,7 @@ class ModuleManager(Controller):
             if supervisor.config.has_one_owner and name not in self._early and name not in self._pairs
         }
         self._agents = {
-            name: AgentKeeper(config, one, engine, nodes, daemon.emit)
+            name: OcfAgents(config, one, engine, nodes, daemon.emit)
             for name, one in self._supervisors.items()
             if one.config.agents and one.config.has_one_owner and name not in self._early
         }
@@ -268,7 +268,7 @@ class ModuleManager(Controller):
 
     async def _insist(self, supervisor: ModuleSupervisor, action: Callable[[], Awaitable[None]]) -> None:
         """Repeat `action` until it succeeds. An error may pass, and must not stop the other modules."""
-        told = ""
+        logged = ""
         while True:
             try:
                 await action()
@@ -278,12 +278,12 @@ class ModuleManager(Controller):
                 text = brief = f"{type(error).__name__}: {error}"
                 if isinstance(error, FarmError):
                     text, brief = str(error), f"{error.subject}: {error.cause}"
-            if text != told:
+            if text != logged:
                 cause = f"farmd cannot manage it: {brief}"
                 self._emit_about(
                     supervisor.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause
                 )
-            supervisor.wait_reason = told = text
+            supervisor.wait_reason = logged = text
             await asyncio.sleep(_AGAIN_S)
             if supervisor.has_begun:
                 supervisor.wait_reason = ""  # `action` may never return, so clear this before the next attempt.
@@ -363,8 +363,8 @@ class ModuleManager(Controller):
         pair = self._pairs.get(self._supervisor(name).config.name)
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
-    async def order(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
-        """Carry out any order for a module. A stop or restart with a `cause` counts as a failure of the module."""
+    async def command(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
+        """Carry out any command for a module. A stop or restart with a `cause` counts as a failure of the module."""
         supervisor = self._supervisor(name)
         if verb in _PAIR_COMMANDS:
             return await self._command_pair(name, verb, cause, accept, force=force)
@@ -381,7 +381,7 @@ class ModuleManager(Controller):
             self._emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
         supervisor.order(verb, cause)
         if name in self._early and verb == "stop" and not supervisor.has_begun:
-            await supervisor.begin()  # The keeper then stops what an earlier version of the module left running.
+            await supervisor.begin()  # The supervisor then stops what an earlier version of the module left running.
         return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")
 
     def pair(self, name: str) -> MirrorModule:

@@ -95,7 +95,7 @@ _FAILS = "its mirror does not start"
 
 
 class MirrorModule(Controller):
-    """Connects three things: the module's keeper, which runs the application, its mirror, and the farm's view."""
+    """Connects three things: the module's supervisor, which runs the application, its mirror, and the farm's view."""
 
     name = "mirror module"
     every_s = 0.5
@@ -151,7 +151,7 @@ class MirrorModule(Controller):
         """When this farmd last saw a primary, on either node."""
         self._has_said_packing = False
         self.peer_has_clients = False
-        """At the last look, the view gave the module's clients to the other node."""
+        """At the last poll, the view gave the module's clients to the other node."""
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
@@ -313,7 +313,7 @@ class MirrorModule(Controller):
             if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
                 accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
             body = {"accept": accept, "force": force} if accept else {}
-            await self._mirrors.order(self._mirror.name, MirrorVerb.PROMOTE, body)
+            await self._mirrors.command(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
             raise MIRROR_UNREACHABLE.error(module=self._supervisor.config.name, cause=error.cause) from error
         self.wake()
@@ -335,7 +335,7 @@ class MirrorModule(Controller):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
                     with suppress(FarmError):
-                        await self._mirrors.order(self._mirror.name, "ask-if-idle", {})
+                        await self._mirrors.command(self._mirror.name, "ask-if-idle", {})
                 case AskForHandover():
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
@@ -374,7 +374,7 @@ class MirrorModule(Controller):
         except FarmError:
             if self._unanswered_requests > 1:
                 with suppress(FarmError):
-                    await self._mirrors.order(self._mirror.name, "ask", {})
+                    await self._mirrors.command(self._mirror.name, "ask", {})
 
     async def _direct(self, verb: MirrorVerb) -> None:
         refusal = None
@@ -384,7 +384,7 @@ class MirrorModule(Controller):
             body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
             if verb is MirrorVerb.PROMOTE:
                 body = {"by_itself": True}
-            await self._mirrors.order(self._mirror.name, verb, body)
+            await self._mirrors.command(self._mirror.name, verb, body)
         except FarmError as error:
             refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
             if refusal.why == error.cause:  # Otherwise farmd knows better than the mirror.
@@ -458,7 +458,7 @@ class MirrorModule(Controller):
         with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.poll(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._supervisor.machine.runs:
-                await self._mirrors.order(self._mirror.name, "application-ended", {})
+                await self._mirrors.command(self._mirror.name, "application-ended", {})
         if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
                 self._supervisor.first_mark.unlink(missing_ok=True)
@@ -482,7 +482,7 @@ class MirrorModule(Controller):
         return self._peer_is_first
 
     async def _promote_first(self, *, is_image: bool) -> WaitReason:
-        """Make this server's files the first copy, as `module add` has ordered. Returns what the module waits for."""
+        """Make this server's files the first copy, as `module add` has asked. Returns what the module waits for."""
         if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What adding a ready module would write, and what a person should know before adding it.
 
-Two mistakes are looked for before a running database is touched. An order that was typed on the wrong one of two
+Two mistakes are looked for before a running database is touched. A command that was typed on the wrong one of two
 servers would replace the data that count. And a firewall would keep the new mirror from starting, with the database
 stopped for it.
 """
@@ -75,7 +75,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
         await refuse_closed_ports(config, wanted.other, found.mirror_port)
-        there = await look_there(nodes, wanted.other, found.directories, config.path)
+        there = await examine_other(nodes, wanted.other, found.directories, config.path)
         data["notes"].append(there.note)
         if manual := undecided(config, name, (config.me.name, wanted.other)):
             data["notes"].append(str(manual))
@@ -161,7 +161,7 @@ async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
     return DirectoriesData(bytes=size_bytes, was_mirrored=was_mirrored, origin=origin, is_used=is_used)
 
 
-async def look_there(
+async def examine_other(
     nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path, *, is_new: bool = True
 ) -> OtherData:
     """Compare the data on `other` with those of this server.

@@ -65,9 +65,9 @@ from farmd.modules.takeover import CopyRole
 
 _ASK_S = 3.0
 _MISTAKES_S = 10
-"""Seconds for the search for mistakes in the application's settings. A swap waits equally long for its look."""
+"""Seconds for the search for mistakes in the application's settings. A swap waits equally long for its check."""
 _STANDBY_S = 2.5
-"""Seconds for the look that the primary asks for before a swap. The primary waits `_ASK_S`."""
+"""Seconds for the check that the primary asks for before a swap. The primary waits `_ASK_S`."""
 _KNOCK_S = 1.5
 _FOLLOWS_S = 1.0
 """Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
@@ -100,9 +100,9 @@ class PairReadiness(Controller):
         self.not_yet_mirrored: Callable[[], list[str]] = list
         self._checked_without: list[str] = []
         self._held: list[str] = []
-        """The folders outside of the mirror in which this server had data at the last look."""
+        """The folders outside of the mirror in which this server had data at the last check."""
         self._mistake: Finding | None = None
-        """What was wrong with the application's settings at the last look."""
+        """What was wrong with the application's settings at the last check."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
         self._config, self._mirrors, self._nodes, self._peer, self._emit_about = config, mirrors, nodes, peer, emit
@@ -181,7 +181,7 @@ class PairReadiness(Controller):
             raise PEER_IS_PRIMARY.error(module=name, peer=peer)
 
     async def as_standby(self) -> str:
-        """Look again why the application could not start on this secondary. "" if nothing is found in time."""
+        """Check again why the application could not start on this secondary. "" if nothing is found in time."""
         with suppress(FarmError, OSError):
             async with asyncio.timeout(_STANDBY_S):
                 return await self._check_as_secondary()
@@ -200,7 +200,7 @@ class PairReadiness(Controller):
         name, peer = self._config.name, self._peer
         if firewall:
             raise SWITCHOVER_FIREWALL.error(module=name, cause=firewall["text"], remedy=firewall["next_step"])
-        with suppress(FarmError, OSError):  # Then the last look counts: a disk that hangs is a reason to swap.
+        with suppress(FarmError, OSError):  # Then the last check counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_MISTAKES_S):
                 await self._check(CopyRole.PRIMARY)
         if self._held and self._needs_links:
@@ -208,8 +208,8 @@ class PairReadiness(Controller):
         if self._mistake:
             text, remedy = f"it {SETTINGS_INVALID.text}", f"The module stays here. {SETTINGS_INVALID.remedy}"
             raise self._mistake.variant(about="module {module}", text=text, remedy=remedy).as_error()
-        with suppress(BadRequest):  # An agent of an earlier release does not know this order.
-            await self._mirrors.order(name, "check-swap", {})
+        with suppress(BadRequest):  # An agent of an earlier release does not know this command.
+            await self._mirrors.command(name, "check-swap", {})
         try:
             said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
         except FarmError:

@@ -64,7 +64,7 @@ class RemovedMirrors(Controller):
         self._moved = {module.name: module for module in moved}
         self._mirrors, self._keys, self._known = mirrors, keys, known
         self._farm_toml, self._folder, self._emit_about = farm_toml, folder, emit
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
         self._tried: set[str] = set()
         """An application is stopped for the first attempt only: its mirror may stay for days."""
 
@@ -85,12 +85,12 @@ class RemovedMirrors(Controller):
                 self._tried.add(name)
                 await self._drop(name, units)
             except FarmError as error:
-                if name not in self._told:
+                if name not in self._logged:
                     text = f"is no longer a module, but its mirror stays: {error}"
                     if name not in self._tried:
                         text += _UNDECIDED.format(name)
                     self._emit_about(name, "module.mirror_stays", text)
-                self._told.add(name)
+                self._logged.add(name)
         return StepResult(again_s=_DROP_S if left else UNTIL_WOKEN)
 
     async def _unstopped(self, name: str) -> list[str]:

@@ -49,7 +49,7 @@ def beside_serving_peer(copy: CopySeen, peer: str, mirror: MirrorConfig) -> Copy
 
 
 def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: MirrorConfig) -> WaitReason:
-    """What people read when the mirror refuses an order. `serving_peer`: the peer if it has the clients; else ""."""
+    """What people read when the mirror refuses a command. `serving_peer`: the peer if it has the clients; else ""."""
     if serving_peer and refusal.accept and not copy.connected:  # The mirror would advise to start that peer.
         return _unconnected(serving_peer, mirror)
     return WaitReason(refusal.cause, step_after_refusal(mirror.name, refusal))
@@ -73,12 +73,12 @@ def seen_of(status: AgentStatus, why: str) -> CopySeen:
         return CopySeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
     wait_reason = None
     if role is CopyRole.IDLE and status["generation"] == BLANK:
-        order = f"{promote_command(status['name'], 'first')} on the server that has the right files"
-        wait_reason = WaitReason("it does not start until you say which server has the right files", f"Run {order}")
+        command = f"{promote_command(status['name'], 'first')} on the server that has the right files"
+        wait_reason = WaitReason("it does not start until you say which server has the right files", f"Run {command}")
         if status["peer"].get("generation") != BLANK:
             first = "See `farmctl status` on the other server; if it is off, start it. Only if its copy is lost or new,"
             wait_reason = WaitReason(
-                "this copy is new or was given up, so its files do not count", f"{first} run {order}"
+                "this copy is new or was given up, so its files do not count", f"{first} run {command}"
             )
     elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         wait_reason = WaitReason(why, _remedy(status))
@@ -102,7 +102,7 @@ def seen_of(status: AgentStatus, why: str) -> CopySeen:
 
 
 def _remedy(status: AgentStatus) -> str:
-    """What a person can order if nothing else makes this copy serve again."""
+    """What a person can run if nothing else makes this copy serve again."""
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
     if status.get("barred"):

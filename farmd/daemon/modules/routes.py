@@ -101,11 +101,11 @@ class OwnerNamesBody:
 def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
     """All paths of modules."""
 
-    async def order(request: Request, body: CommandBody) -> Operation:
+    async def command(request: Request, body: CommandBody) -> Operation:
         verb, accept = str(request.path_params["verb"]), body.accept
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ACCEPT_NEEDS_ADMIN.error(accept=accept, role=AccessRole.ADMIN)
-        return await host.order(_name(request), verb, body.cause, accept, force=body.force)
+        return await host.command(_name(request), verb, body.cause, accept, force=body.force)
 
     async def set_resource(request: Request, body: ResourceBody) -> Operation:
         resource, state = body.resource, body.state
@@ -163,14 +163,14 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute("/v1/modules/{module}/before-update", "Operation", lambda ask: _before_update(host, ask), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
-        ApiRoute("/v1/modules/{module}/{verb}", "Operation", order, "POST", CONTROL),
+        ApiRoute("/v1/modules/{module}/{verb}", "Operation", command, "POST", CONTROL),
     )
 
 
 async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
-    look = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
-    missing, blocked = await asyncio.gather(look, pair.readiness.blocked_mirror())
+    check = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
+    missing, blocked = await asyncio.gather(check, pair.readiness.blocked_mirror())
     return ModuleFitnessData(missing=missing or host.agents_unfit(_name(request)), blocked=blocked)
 
 
@@ -197,7 +197,7 @@ async def _before_update(host: ModuleManager, request: Request) -> Operation:
     pair = host.pair(name := _name(request))
     await pair.update.follow()
     await pair.update.refuse_move(await pair.footprint.standby_installation(), pair.peer)
-    return await host.order(name, "swap", "its package is updated")
+    return await host.command(name, "swap", "its package is updated")
 
 
 def _options(body: PlanBody) -> ReadyOptions:

@@ -52,7 +52,7 @@ _ACTIONS = ("publish", "compare", "rollback", "discard")
 _LOSSES = ("overwrite", "empty", "stale")
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
-"""Between two looks for an engine that is starting. It must hear of the gate before the others let it in."""
+"""Between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +146,7 @@ class SharedPaths(Controller):
         return [member.name for member in self._config.members if member.id in view.members]
 
     async def _apply_gate(self, report: EngineReport) -> None:
-        """A module lifts its own group's hindrance, once that is no longer `withheld`."""
+        """A module lifts its own group's unavailability, once that is no longer `withheld`."""
         if not self._engine.goes_by_our_config(report):
             return
         config, groups = self._config, set() if self._gate.is_open else set(self._gated)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tells the farm which modules are not healthy on this node, so that other nodes serve their clients.
 
-That is the hindrance of the module's own group (`farmd.cluster.protocol.memory.fitness`): other groups of the node are
+That makes only the module's own group unavailable (`farmd.cluster.protocol.memory.fitness`): other groups are
 not touched, no connection is reset, and a node whose application comes and goes waits before it gets clients again.
 """
 
@@ -52,7 +52,7 @@ class _Intent:
     since_s: float | None = None
     """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
     is_ordered: bool = False
-    """A person ordered this; nothing has failed."""
+    """A person asked for this; nothing has failed."""
 
 
 class Lowered(NamedTuple):

@@ -2,7 +2,7 @@
 """Whether the standby of a module works: on its node the application starts on a clone of the copy, and answers.
 
 This happens when somebody asks, and each night if the module says at what time. `farmd.mirror.node.trial` does it, as a
-process of its own; this part gives the order, waits for the result, keeps it and tells it.
+process of its own; this controller starts it, waits for the result, keeps it and logs it.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class StandbyTrial(Controller):
             self._emit_about(FAILED, f"cannot be tried on its standby: {why}", why)
 
     async def _finish(self) -> None:
-        """Start the trial's process, wait for it, and tell the result. After a kill, a start only removes the clone."""
+        """Start the trial's process, wait for it, and log the result. After a kill, a start only removes the clone."""
         failed = None
         try:
             await self._launcher.start(self._program)

@@ -48,7 +48,7 @@ class AddressConflicts(Controller):
         """`config` has the usual virtual MAC."""
         super().__init__(emit)
         self.config = config
-        """The configuration. The host's keeper replaces it, so that it has the virtual MAC that is in use now."""
+        """The configuration. The host's controller replaces it, so that it has the virtual MAC that is in use now."""
         self._spare_mac = config.spare_mac
         self._links = tuple(links)
         self._engine = engine
@@ -167,7 +167,7 @@ class AddressConflicts(Controller):
                         self._emit("vip.claimed", self.finding(claim).text)
 
     def finding(self, claim: claims.AddressClaim) -> Finding:
-        """What people are told about `claim`."""
+        """The finding about `claim`."""
         address, mac = claim
         kind = VIP_CLAIMED if address in self.config.vips else ADDRESS_CLAIMED
         return (VIP_CLAIMED_AT_SPARE_MAC if self._is_for_unused_mac(claim) else kind)(address=address, mac=mac.hex(":"))

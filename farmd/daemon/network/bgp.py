@@ -60,8 +60,8 @@ class BgpAnnouncer(Controller):
         except (KernelError, OSError) as error:
             cause = error.cause if isinstance(error, KernelError) else reason(error)
             return StepResult([BGP_CANNOT_ANNOUNCE(me=config.me.name, cause=cause)])
-        self._tell("bgp.announced", "announces", needs.keys() - before)
-        self._tell("bgp.withdrawn", "withdraws", before - needs.keys())
+        self._emit_vips("bgp.announced", "announces", needs.keys() - before)
+        self._emit_vips("bgp.withdrawn", "withdraws", before - needs.keys())
         await self._engine.set_announced(needs)
         if config.delivery is Delivery.EXTERNAL and report.view is not None and config.me.id in report.view.drained:
             await self._end_stranded(before - needs.keys(), needs)
@@ -91,7 +91,7 @@ class BgpAnnouncer(Controller):
         announcing.announce(vips, announcing.LIFETIME_S * self._config.timing.slack)
         return before
 
-    def _tell(self, kind: str, verb: str, vips: Collection[Address]) -> None:
+    def _emit_vips(self, kind: str, verb: str, vips: Collection[Address]) -> None:
         if names := sorted(map(str, vips)):
             self._emit(kind, f"{self._config.me.name} {verb} {some_of(names)} by BGP", {"vips": names})
 

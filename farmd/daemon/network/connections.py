@@ -287,7 +287,7 @@ class SocketCensus(Controller):
             async with self._counting:
                 watch = self._nat.under(config, hash_key)
                 await asyncio.to_thread(watch.poll, None, boot_ns())
-                if watch.finds:  # The filter now notes new connections itself, but some began during the first look.
+                if watch.finds:  # The filter now notes new connections itself, but some began during the first poll.
                     await asyncio.to_thread(watch.under(config, hash_key).poll, None, boot_ns())
 
     async def _count(self, report: EngineReport) -> bool:

@@ -117,7 +117,7 @@ class HostController(Controller):
         self._engine_knows = False
         """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
         self._impostors = Offenders[str](_SHOWN_S)
-        self._told_impostors = Offenders[str](_SHOWN_S)
+        self._logged_impostors = Offenders[str](_SHOWN_S)
         self._moves = Offenders[str](_SHOWN_S)
 
     async def run(self) -> None:
@@ -162,8 +162,8 @@ class HostController(Controller):
         yield from (HOST_CANNOT_ANSWER(cause=fault.text, remedy=fault.remedy) for fault in self._answers.faults)
         yield from self._safeguards.findings
         yield from map(self._conflicts.finding, self._conflicts.seen.now())
-        if self._unserved.untold:
-            yield self._nothing_on(self._unserved.untold)
+        if self._unserved.unreported:
+            yield self._nothing_on(self._unserved.unreported)
         if self._error is not None:
             yield HOST_SETUP_FAILED(**parts_of(self._error))
         yield from self._thefts()
@@ -248,7 +248,7 @@ class HostController(Controller):
         self._probes.poll()
         for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
             self._impostors.see(who)
-            if self._told_impostors.see(who):
+            if self._logged_impostors.see(who):
                 self._emit("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
         is_stirred = self._changes.may_have_happened(monotonic())
         for _ in range(_TRIES):

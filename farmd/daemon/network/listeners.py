@@ -94,7 +94,7 @@ class UnservedRules:
         self._emit = emit
         self.silent: tuple[Rule, ...] = ()
         """Rules that have clients on this node, but no service."""
-        self.untold: tuple[Rule, ...] = ()
+        self.unreported: tuple[Rule, ...] = ()
         """The silent rules that the engine does not report as missing, because they never had a listener here."""
         self.led: tuple[Rule, ...] = ()
         """Rules without a socket here, whose VIP accepted a test connection: NAT leads them to a service."""
@@ -107,7 +107,7 @@ class UnservedRules:
             self._listener_memory = ListenerMemory(config.state_dir, config.rules, filter_.generations.set_listened)
 
     async def poll(self) -> None:
-        """Tell people and the engine what has changed since the last poll."""
+        """Report to people and the engine what has changed since the last poll."""
         empty = unserved(self._config, self._config.rules, await asyncio.to_thread(self._listeners))
         if self._listener_memory is not None:
             self._listener_memory.see(empty)
@@ -130,14 +130,14 @@ class UnservedRules:
             missing = report.missing
         self.led = tuple(rule for rule in without_socket if rule not in empty)
         self.silent = empty and tuple(filter(has_clients, empty))
-        self.untold = tuple(rule for rule in self.silent if rule.index not in missing)
-        for rule in self.untold:
+        self.unreported = tuple(rule for rule in self.silent if rule.index not in missing)
+        for rule in self.unreported:
             if rule not in self._missed:
                 self._emit("service.silent", silence(self._config, rule), {"rule": rule.name})
         for rule in self._missed:
             if rule not in empty:
                 self._emit("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
-        self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.untold)
+        self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.unreported)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:
         """Whether this node waits to be let in and will then get clients of `rule`. Peers must know of a gap before."""

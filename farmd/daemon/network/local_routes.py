@@ -100,14 +100,14 @@ class LocalRoutes(Controller):
     async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
         elsewhere = [rule for rule, name in self._rules.items() if is_here.get(name) is False]
         unsure = [rule for rule, name in self._rules.items() if name not in is_here]
-        trouble = ""
+        failure = ""
         try:
             await asyncio.to_thread(local_routes.follow, elsewhere, way, unsure)
         except KernelError as error:
-            trouble = f"programs on this server do not reach modules on other servers: {error}"
-        if trouble and trouble != self._error:
-            self._emit("host.trouble", trouble)
-        self._error = trouble
+            failure = f"programs on this server do not reach modules on other servers: {error}"
+        if failure and failure != self._error:
+            self._emit("host.trouble", failure)
+        self._error = failure
 
     async def _mac(self) -> bytes | None:
         """The MAC address to which packets for VIPs are sent. In a directed farm any peer's will do: it forwards."""

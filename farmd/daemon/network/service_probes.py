@@ -80,7 +80,7 @@ class ServiceProbes(Controller):
         self._verdicts = ProbeVerdicts()
         has_udp = not all(probe_of(rule, rule.vip, 0).is_answerable for rule in self._rules.values())
         self._nftables = ProbeRules(PROBE_PORTS, config.interfaces, has_udp=has_udp)
-        self._nftables_trouble: list[Finding] = []
+        self._nftables_findings: list[Finding] = []
         self._began_s = self._answered_s = self._due_s = time.monotonic()
         self._probed_s: dict[int, float] = {}
         self._inherited: frozenset[int] | None = None
@@ -119,7 +119,7 @@ class ServiceProbes(Controller):
             for index, rule in self._rules.items()
             if index in verdicts.outcomes
         ]
-        return StepResult([*self._findings(away, others), *self._nftables_trouble], data)
+        return StepResult([*self._findings(away, others), *self._nftables_findings], data)
 
     def _on_news(self, suspect: frozenset[int]) -> None:
         self._verdicts.forget(suspect & self._verdicts.passed)
@@ -181,14 +181,14 @@ class ServiceProbes(Controller):
     async def _prepare_nftables(self) -> None:
         try:
             await self._nftables.prepare()
-            self._nftables_trouble = []
+            self._nftables_findings = []
         except KernelError as error:
-            self._nftables_trouble = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
+            self._nftables_findings = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
 
     async def _ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[int, Outcome]:
         """The outcomes by rule, as far as they are known."""
         probes = {rule: probe_of(rule, source, port) for rule, port in ports.items()}
-        probes = {rule: probe for rule, probe in probes.items() if probe.is_answerable or not self._nftables_trouble}
+        probes = {rule: probe for rule, probe in probes.items() if probe.is_answerable or not self._nftables_findings}
         with admitting(self._config.pin_dir, [(one.protocol, one.ends) for one in probes.values()], boot_ns()):
             said = await self._peers.ask(peer, source, {rule: ports[rule] for rule in probes}) if probes else None
         if said is None:

@@ -38,9 +38,9 @@ def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[Int
     now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
     if now != config:
         filter_.follow(now, configs.current.ring.hash_key, facts)
-    if trouble := other_interfaces.close(config):
+    if failure := other_interfaces.close(config):
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
-        log(config.me.name, "host.open", f"{text}: {trouble}. Install nftables")
+        log(config.me.name, "host.open", f"{text}: {failure}. Install nftables")
     before_vips(now)
     with suppress(KernelError):  # `HostController` tries again each second, and reports a failure.
         setup.apply(now, facts)

@@ -87,7 +87,7 @@ def explain(
     owner = None if view is None or outside or case.lost else view.owner(case.group, bucket)
     planes = report.planes[case.group] if report.planes else CLOSED
     bits = _bits(planes, bucket)
-    told = None if case.packet is PacketKind.ECHO else case
+    with_ports = None if case.packet is PacketKind.ECHO else case
     refused = ""
     if rule is not None and owner is not None and case.packet is PacketKind.OPENING:
         refused = refusal(config, report, rule, owner)
@@ -95,8 +95,8 @@ def explain(
         client=str(question.client),
         port=question.port,
         vip=str(case.flow.vip),
-        vport=None if told is None else case.flow.vport,
-        protocol=None if told is None else case.flow.protocol,
+        vport=None if with_ports is None else case.flow.vport,
+        protocol=None if with_ports is None else case.flow.protocol,
         rule=None if rule is None else rule.name,
         ports=None if rule is None else rule.ports_text,
         packet=case.packet,

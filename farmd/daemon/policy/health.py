@@ -80,7 +80,7 @@ def judge_module(
         return Health((here.state, here.readiness) == (ModuleState.SECOND, Readiness.READY), state)
     rules = [rule for rule in config.rules if config.groups[rule.group].name == asked.name]
     # The view knows who has the clients, also while farmd starts again. But if a module that runs on one node fails,
-    # its keeper knows that before the view does.
+    # its supervisor knows that before the view does.
     if rules and not (here.serving is False and asked.name in config.single):
         return judge(config, report, now_ns, rules, served)
     return Health(True, state) if here.serving else Health(False, f"{state}, and serves no clients there")

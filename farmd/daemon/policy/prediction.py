@@ -27,7 +27,7 @@ from farmd.model.unavailability import Unavailability
 from farmd.model.view import View, VoterSet, weights_table
 
 _BURDENS = {Unavailability.NONE: 0, Unavailability.RECOVERING: 1, Unavailability.NO_LISTENER: RULE_BURDEN}
-"""The least burden behind each hindrance: a report does not say how many rules lack a listener."""
+"""The least burden behind each unavailability: a report does not say how many rules lack a listener."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -305,7 +305,7 @@ def _without_second_database(findings: Sequence[Finding]) -> Iterator[Finding]:
 
 
 def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Groups that people's orders have left without a node. Groups of modules are skipped: a module reports itself."""
+    """Groups that people's commands have left without a node. A module's group is skipped: it reports itself."""
     view, modules = report.view, {module.name for module in config.modules}
     if view is None or not report.started:
         return

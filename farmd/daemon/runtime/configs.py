@@ -70,7 +70,7 @@ class LocalConfigs:
     serving: ConfigId | None
     """The configuration of the engine that runs already; None if no engine runs."""
     missed: tuple[Message, ...] = ()
-    """What the engine had to tell while no farmd was there."""
+    """What the engine had to report while no farmd was there."""
     undo: ConfigUndo | None = None
     """The state of the undo at the moment when farmd read `newest`."""
 

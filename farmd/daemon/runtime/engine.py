@@ -97,7 +97,7 @@ class EngineSupervisor(EngineClient):
         self._writing: asyncio.Task[None] | None = None
         self._disk = asyncio.Lock()
         self._not_kept = ""
-        """Why the last write of the voter set failed. farmd tries again each second, but tells each cause once."""
+        """Why the last write of the voter set failed. farmd tries again each second, but logs each cause once."""
         self.glance = SharedAnswer(self.report, 0.0).get
         """`report`, with one answer shared by simultaneous callers: dozens of modules ask twice a second."""
         self.before_voter_set = before_voter_set
@@ -128,8 +128,10 @@ class EngineSupervisor(EngineClient):
                     self._link = None
                     await reap(link.pid)
                     if link is self._ended_by_command:
-                        order = f"somebody ran `farmctl undrain {self._config.me.name} --alone`"
-                        self._emit("engine.ordered", f"{order}, so a new engine starts, and open connections are reset")
+                        command = f"somebody ran `farmctl undrain {self._config.me.name} --alone`"
+                        self._emit(
+                            "engine.ordered", f"{command}, so a new engine starts, and open connections are reset"
+                        )
                     elif not self.leaving:
                         self._emit("engine.lost", "the membership engine ended; starting another")
                 if len(tries_s) == _QUICK_TRIES and not self.leaving:

@@ -65,7 +65,7 @@ def given(by: str) -> Iterator[GivenCommand]:
 
 
 def commanded_by() -> str | None:
-    """The giver's name for an event that is being told now; None if nobody ordered it."""
+    """The giver's name for an event that is being emitted now; None if no command caused it."""
     command = _current.get()
     if command is None or command.is_answered:
         return None
@@ -133,7 +133,7 @@ class EventLog:
         """Log an event of type `kind` and wake all callers that wait for one. `data` holds plain JSON values.
 
         An event that a command causes directly gets the name of its caller in `data`, as `by`. One that
-        tells of a finding gets its `code`.
+        reports a finding gets its `code`.
         """
         if self._stored_id is None:
             self._store()  # The disk may know higher ids.

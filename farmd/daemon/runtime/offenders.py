@@ -27,7 +27,7 @@ class Offenders(Generic[Who]):
         return tuple(self._seen_s)
 
     def see(self, who: Who) -> bool:
-        """Note an offence by `who`. True if the host is new to the list, so that people should be told."""
+        """Note an offence by `who`. True if the host is new to the list, so that people should be notified."""
         known = self.now()
         if who in known or len(known) < _NAMED:
             self._seen_s[who] = monotonic()

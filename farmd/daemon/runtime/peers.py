@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks other nodes of the cluster: for a part of this daemon (`call`), and for callers of `/v1/nodes/NODE/...`."""
+"""Asks other nodes of the cluster: for this daemon (`call`), and for callers of `/v1/nodes/NODE/...`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ _KEPT, _KEPT_S = 4, 4.0
 
 
 class ClusterNodes(Controller):
-    """Orders go to a node's farm-web with a pass that says who gives them."""
+    """Commands go to a node's farm-web with a pass that says who gives them."""
 
     def __init__(self, config: FarmConfig, ring: KeyRing) -> None:
         super().__init__()
@@ -75,9 +75,9 @@ class ClusterNodes(Controller):
         return [member.name for member in self._config.members if member != self._config.me]
 
     def may_administer(self, client: str) -> bool:
-        """Whether an administrator's orders are accepted from this address.
+        """Whether an administrator's commands are accepted from this address.
 
-        While the cluster gets new keys, only members may give such orders. A removed server still knows the old keys,
+        While the cluster gets new keys, only members may give such commands. A removed server still knows the old keys,
         and could fetch the new keys with them. The same limit holds if this server cannot read its key file.
         """
         with suppress(FarmError):
@@ -187,7 +187,7 @@ class ClusterNodes(Controller):
             raise unreachable(member.name, error) from error
 
     async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
-        """A GET reuses an idle connection, because consoles ask each second. An order always opens a new connection."""
+        """A GET reuses an idle connection, because consoles ask each second. A command always opens a new one."""
         idle = self._idle.setdefault(member.name, [])
         while method == "GET" and idle:
             line, since_s = idle.pop()
@@ -219,7 +219,7 @@ class ClusterNodes(Controller):
         if member == self._config.me:
             return await asyncio.open_unix_connection(str(self._config.api_socket))
         failed: OSError = OSError("it has no address")
-        # While keys change, the peer accepts orders only from members' addresses (`may_administer`): bind to ours.
+        # While keys change, the peer accepts commands only from members' addresses (`may_administer`): bind to ours.
         known = self._config.me.addresses if len(self._ring.keys) > 1 else ()
         for number, address in enumerate(member.addresses):
             try:

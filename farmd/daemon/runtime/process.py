@@ -23,10 +23,10 @@ from farmd.host.launch import LastingProcess, Launcher, launch, reap
 from farmd.host.processes import is_ending, state_of, up_since_ms
 
 MISSED = "missed"
-"""Told instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
+"""Emitted instead of `lost` if farmd finds at its own start that the process has ended, at an unknown time."""
 _POLL_S = 0.02
 _PAUSE_S = 1.0
-"""The pause between two looks for a process that is not wanted, and before another try to start one."""
+"""The pause between two polls for a process that is not wanted, and before another try to start one."""
 _LONGEST_PAUSE_S = 30.0
 _STEADY_S = 10.0
 """A process that lived for this long is started again at once."""
@@ -124,7 +124,7 @@ class KeptProcess:
             self.hang_up()
 
     async def emit_if_missed(self) -> None:
-        """Tell `MISSED` if the last process did not end in order. Call this before the first start."""
+        """Emit `MISSED` if the last process did not end in order. Call this before the first start."""
         if self._has_run_since_boot() and await self._connect() is None:
             cause = f"the process of {self._name} ended while no farmd watched it"
             self._emit(ProcessEvent(MISSED, cause, "starting another"))

@@ -203,7 +203,7 @@ def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
     given_up: list[str] = []
 
     class Desk:
-        async def order(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> dict[str, Any]:
+        async def command(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> dict[str, Any]:
             given_up.append(accept)
             return {"accepted": True, "text": verb}
 

@@ -41,7 +41,7 @@ class Moving:
         state, readiness = self.state.split()
         return ModuleState(state), Readiness(readiness.strip("()"))
 
-    async def order(self, name: str, verb: str, cause: str) -> Operation:
+    async def command(self, name: str, verb: str, cause: str) -> Operation:
         assert (name, verb) == ("db", "swap")
         return Operation(accepted=True, text="")
 

@@ -111,7 +111,7 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
 
         process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
         with pytest.raises(Refused, match="node3 has newer data"):
-            await mirrors.order("m", "promote", {})
+            await mirrors.command("m", "promote", {})
 
     asyncio.run(story())
 
@@ -224,7 +224,7 @@ def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(tmp_pat
     mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
 
     with pytest.raises(Refused) as caught:
-        asyncio.run(mirrors.order("db", "promote", {"by_itself": True}))
+        asyncio.run(mirrors.command("db", "promote", {"by_itself": True}))
 
     fitted = "Do what `farmctl status` says on bob instead. Or run `farmctl mirror resync db` here: --accept stale"
     assert caught.value.next_step == fitted

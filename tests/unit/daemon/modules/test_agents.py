@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 
 from farmd.config.module.ocf import AgentMetaData
 from farmd.config.module.reader import parse_module
-from farmd.daemon.modules.agents import AgentKeeper
+from farmd.daemon.modules.agents import OcfAgents
 from farmd.model.unavailability import Unavailability
 from farmd.modules.ocf.calls import AgentEnd
 from tests.unit.hurried_loop import HurriedLoop
@@ -32,7 +32,7 @@ class Node:
         config = Mock(me=nodes[0], nodes=nodes, groups=[SimpleNamespace(name="front", index=0)])
         engine = Mock(glance=AsyncMock(return_value=self.report))
         peers = Mock(call=AsyncMock(return_value=Mock(data={"missing": "its token is wrong"})))
-        self.keeper = AgentKeeper(config, self.supervisor, engine, peers, lambda kind, *_: self.events.append(kind))
+        self.keeper = OcfAgents(config, self.supervisor, engine, peers, lambda kind, *_: self.events.append(kind))
 
     async def _ask(self, agent, action, *, is_probe=False):
         self.calls.append("probe" if is_probe else action)

@@ -128,18 +128,18 @@ def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(tmp_pat
     async def scene():
         node = Node(tmp_path, "primary", has=small, wanted=large)
         await node.steps()
-        node.mirrors.order.assert_awaited_once_with("db", "grow", {"image_bytes": 40 << 20})
-        node.mirrors.order.side_effect = KernelError("the image", "it cannot grow", "See")
+        node.mirrors.command.assert_awaited_once_with("db", "grow", {"image_bytes": 40 << 20})
+        node.mirrors.command.side_effect = KernelError("the image", "it cannot grow", "See")
         for node.role in ("secondary", "primary"):
             await node.steps()
-        assert (node.mirrors.order.await_count, node.codes()) == (2, ["image-not-grown"])
+        assert (node.mirrors.command.await_count, node.codes()) == (2, ["image-not-grown"])
 
     asyncio.run(scene())
 
 
 def test_an_agent_of_the_previous_release_is_refused_before_the_application_stops(tmp_path):
     node = Node(tmp_path, "primary")
-    node.mirrors.order.side_effect = BadRequest("check-change", "no such order", "")
+    node.mirrors.command.side_effect = BadRequest("check-change", "no such order", "")
     with pytest.raises(Refused) as caught:
         asyncio.run(node.change.begin())
     assert (caught.value.finding, node.change.holds_application) == ("change-needs-new-agent", False)

@@ -179,7 +179,7 @@ def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer:
     """BadRequest: the mirror's agent is of an earlier release."""
     mirrors, nodes = FakeAgent(), AsyncMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
-    mirrors.order.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
+    mirrors.command.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
 
@@ -199,15 +199,15 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
     keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
 
     asyncio.run(module._step())
-    mirrors.order.assert_not_called()  # Nobody was named: a person says it.
+    mirrors.command.assert_not_called()  # Nobody was named: a person says it.
 
     keeper.first_mark.touch()
-    mirrors.order.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
+    mirrors.command.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
     asyncio.run(module._step())
     assert "no majority of the registers answers" in module._machine.why
-    mirrors.order.side_effect = None
+    mirrors.command.side_effect = None
     asyncio.run(module._step())
-    assert [call.args[1] for call in mirrors.order.call_args_list] == ["promote"] * 2
+    assert [call.args[1] for call in mirrors.command.call_args_list] == ["promote"] * 2
     assert not keeper.first_mark.exists()
 
     keeper.first_mark.touch()
@@ -353,10 +353,10 @@ def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
     for answer in (Refused("module heavy", "node2 still lacks some data", ""), PeerError("node2", "timed out", "")):
         nodes.call.side_effect = answer
         asyncio.run(module._ask_for_handover())
-    mirrors.order.assert_not_called()  # farmd is there, or may be busy with it.
+    mirrors.command.assert_not_called()  # farmd is there, or may be busy with it.
 
     asyncio.run(module._ask_for_handover())
-    assert mirrors.order.call_args.args[1] == "ask"
+    assert mirrors.command.call_args.args[1] == "ask"
 
 
 @pytest.mark.parametrize(("is_drained", "stops_there"), [(False, False), (True, False), (False, True)])
@@ -438,7 +438,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     keeper.first_mark.touch()
     asyncio.run(module._step())
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
-    mirrors.order.side_effect = NO_ROOM_TO_COPY.error(needed="2 GB", free="1 GB")
+    mirrors.command.side_effect = NO_ROOM_TO_COPY.error(needed="2 GB", free="1 GB")
     asyncio.run(module._step())
     assert module._machine.wait_reason.way_out.endswith("larger. To give up, run `farmctl module remove heavy`")
 
@@ -451,7 +451,7 @@ def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> No
     asyncio.run(module.promote("first"))
     asyncio.run(module._promote_first(is_image=False))
 
-    assert [call.args[2]["force"] for call in mirrors.order.call_args_list] == [False, True]
+    assert [call.args[2]["force"] for call in mirrors.command.call_args_list] == [False, True]
 
 
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:
@@ -583,7 +583,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
     host = ModuleManager(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
     host._supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
-    asyncio.run(host.order("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
+    asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
 
     assert daemon.emit.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
 
@@ -627,10 +627,10 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
     host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
     with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
-        asyncio.run(host.order("db", "prim", ""))
+        asyncio.run(host.command("db", "prim", ""))
     keeper.machine.wanted = True
     host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
-    asyncio.run(host.order("db", "prim", ""))
+    asyncio.run(host.command("db", "prim", ""))
     pair.readiness.refuse_second_primary.assert_called_once_with(has_lease=True, peer_has_clients=pair.peer_has_clients)
     pair.promote.assert_called_once()
 

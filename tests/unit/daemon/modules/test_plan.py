@@ -46,7 +46,7 @@ class Other:
 
 
 def look_at(other: Other, home: Path) -> plan.OtherData:
-    return asyncio.run(plan.look_there(cast(ClusterNodes, other), "node2", ["/srv/db"], home / "farm.toml"))
+    return asyncio.run(plan.examine_other(cast(ClusterNodes, other), "node2", ["/srv/db"], home / "farm.toml"))
 
 
 @pytest.mark.parametrize(

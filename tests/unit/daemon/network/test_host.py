@@ -104,7 +104,7 @@ def test_all_ports_of_a_dead_application_are_missed_and_told_once(monkeypatch: p
 
     engine.said = replace(farms.report(view), missing={1: 1, 2: 1})
     asyncio.run(rules.poll())
-    assert ([rule.name for rule in rules.silent], rules.untold) == (["web", "web6", "api"], ())
+    assert ([rule.name for rule in rules.silent], rules.unreported) == (["web", "web6", "api"], ())
     assert tell.mock_calls == []
 
 
