@@ -14,7 +14,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import ConfigError, KernelError, Refused
+from farmd.base.errors import ConfigError, Refused
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import ServerConfig
@@ -27,12 +27,24 @@ from farmd.daemon.local_farm import LocalFarm
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.modules.removed import RemovedMirrors
-from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE
+from farmd.findings.catalogue.changes import (
+    ADDRESS_MISSING,
+    CHANGE_ENDS_MIRROR,
+    CHANGE_RESETS_CONNECTIONS,
+    FARM_REMOVED_FROM_FILE,
+    KEY_NOT_SHARED,
+    MEMBER_DROPPED,
+    PORT_UNTESTED,
+    RESTART_LOSES_QUORUM,
+    WITNESS_HAS_CLIENTS,
+)
+from farmd.findings.catalogue.founding import CONFIG_FOLDER_MISSING
 from farmd.joining import founding
 from farmd.model.nodes import MemberState
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 from tests.unit.alone import write_farm
 
@@ -91,7 +103,7 @@ def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
     daemon.farm, daemon._go_over = farm, lambda _: asyncio.sleep(0)
     asyncio.run(daemon.reload_edit())
     without(path, 2)
-    with pytest.raises(Refused, match="it does not name node3, which would be out"):
+    with raises_kind(MEMBER_DROPPED, gone=["node3"]):
         asyncio.run(daemon.reload_edit())
     states[2] = MemberState.LEFT
     asyncio.run(daemon.reload_edit())
@@ -200,7 +212,7 @@ def test_a_reload_ends_a_mirror_only_for_module_remove(tmp_path: Path) -> None:
     farm = reloader_of(KeyedConfig.load(path))
 
     def assert_refused() -> None:
-        with pytest.raises(Refused, match="farmctl module remove db"):
+        with raises_variant(CHANGE_ENDS_MIRROR, module="db"):
             farm.check(KeyedConfig.load(path), there)
 
     (module / "module.toml").write_text(UNMIRRORED)
@@ -223,7 +235,7 @@ def test_a_reload_gives_new_engines_no_untested_port(tmp_path: Path) -> None:
     farm.check(port, there)
     for accepted in (known, port):
         farm._configs.newest = accepted
-        with pytest.raises(Refused, match="the new heartbeat port"):
+        with raises_kind(PORT_UNTESTED, subject="the new heartbeat port"):
             farm.check(both, there)
 
 
@@ -260,10 +272,10 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
 
     path.write_text(text)
     elsewhere = KeyedConfig(replace(known.config, pin_dir=tmp_path / "other"), known.ring)
-    with pytest.raises(Refused, match="resets its connections"):
+    with raises_variant(CHANGE_RESETS_CONNECTIONS):
         farm.check(elsewhere, {0: 1, 1: 0, 2: 0})
     farm.check(elsewhere, {0: 0, 1: 1, 2: 0})
-    with pytest.raises(Refused, match="without node3 nobody would serve"):
+    with raises_variant(RESTART_LOSES_QUORUM, away="node3"):
         farm.check(elsewhere, {0: 0, 1: 1})
     farm.check(elsewhere, {0: 0})  # Nobody serves before it, either.
 
@@ -275,7 +287,7 @@ def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_pa
     path.write_text(path.read_text().replace("number = 2\n", 'number = 2\nrole = "witness"\n'))
     edited, drained = KeyedConfig.load(path), farms.view(drained=frozenset(farms.NODES[2:]))
     for connections, view in ((0, farms.view()), (1, drained)):
-        with pytest.raises(Refused, match="it makes node3 a witness"):
+        with raises_variant(WITNESS_HAS_CLIENTS, node="node3"):
             farm.check(edited, {0: 0, 1: 0, 2: connections}, view)
     farm.check(edited, {0: 1, 1: 1, 2: 0}, drained)
     farm.check(edited, {0: 1, 1: 1}, farms.view())
@@ -287,7 +299,7 @@ def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) ->
     farm = reloader_of(known)
     path.write_text(path.read_text().replace(f'"{known.config.me.addresses[0]}"', '"10.77.0.31"'))
     mistyped = KeyedConfig.load(path)
-    with pytest.raises(KernelError, match=r"address 10\.77\.0\.31: node1 does not have it"):
+    with raises_kind(ADDRESS_MISSING, address="10.77.0.31", me="node1"):
         farm.check(mistyped, {0: 0})
     assert "address 10.77.0.31" in [one.subject for one in examine(mistyped.config, keeps_farmd_out=False)]
 
@@ -296,7 +308,7 @@ def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
     known = KeyedConfig.load(write_farm(tmp_path, peers=PEERS))
     farm = reloader_of(known)
     strange = KeyedConfig(known.config, KeyRing.new())
-    with pytest.raises(Refused, match="the other nodes still use the old key"):
+    with raises_variant(KEY_NOT_SHARED):
         farm.check(strange, {0: 0, 1: 0})
     farm.check(strange, {0: 0})  # A node that hears nobody may be getting the right key.
 
@@ -389,5 +401,5 @@ def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_
 
 def test_no_token_is_spent_on_a_server_without_farmds_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    with pytest.raises(Refused, match="systemd-tmpfiles"):
+    with raises_kind(CONFIG_FOLDER_MISSING):
         founding.check_new(tmp_path / "gone")

@@ -30,10 +30,11 @@ from farmd.config.farm import reader
 from farmd.daemon.changes.startup import load_at_start, undo_unfit_edit
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.control import purge
-from farmd.findings.catalogue.changes import RUN_DIRECTORY_READ_ONLY
+from farmd.findings.catalogue.changes import CHANGE_RESETS_CONNECTIONS, RUN_DIRECTORY_READ_ONLY
 from farmd.host.launch import PlainProcesses
 from farmd.revisions.files import with_own
 from farmd.revisions.folder import archive_of, note_used
+from tests.raising import raises_variant
 from tests.unit import farms
 from tests.unit.alone import write_farm
 from tests.unit.namespaces import Namespace
@@ -222,7 +223,7 @@ def test_a_reload_counts_the_connections_afresh_before_it_takes_another_number(t
         with (
             namespace.run(socket.create_server, place),
             namespace.run(socket.create_connection, place),
-            pytest.raises(FarmError, match="resets its connections"),
+            raises_variant(CHANGE_RESETS_CONNECTIONS),
         ):
             client.reload()
 

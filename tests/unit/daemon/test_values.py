@@ -14,7 +14,6 @@ from scapy.layers.inet import ICMP, IP, TCP, UDP, IPerror
 from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFragment
 from scapy.layers.l2 import Ether
 
-from farmd.base.errors import BadRequest, NotFound
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
@@ -30,6 +29,7 @@ from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.events import EventLog
 from farmd.filter.control import Probe
 from farmd.filter.reasons import Reason, Verdict
+from farmd.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.answers import CheckData, EventData
 from farmd.model.explanation import Explanation
@@ -40,6 +40,7 @@ from farmd.model.rules import Address, Affinity, Protocol, Rule
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
 from tests.native.buckets import bucket_of
+from tests.raising import raises_variant
 from tests.unit import farms
 from tests.unit.findings.worded import module_problems
 from tests.unit.metrics.test_families import module
@@ -514,11 +515,10 @@ def test_explain_hashes_the_port_where_the_rule_does() -> None:
 
 
 def test_explain_refuses_a_service_that_no_rule_names() -> None:
-    with pytest.raises(NotFound) as caught:
+    with raises_variant(NO_SUCH_RULE, vport=443) as caught:
         explain(farms.config(), farms.KEY, farms.report(farms.view()), ask(vport=443), None, NOW_NS)
 
-    assert "no rule serves it" in caught.value.cause
-    assert "10.77.0.100:80/tcp" in caught.value.next_step
+    assert "10.77.0.100:80/tcp" in caught.value.values["served"]
 
 
 RANGES = (
@@ -586,7 +586,7 @@ def test_a_ping_of_a_floating_vip_goes_to_its_owner() -> None:
 
 
 def test_an_ipv4_id_has_16_bits() -> None:
-    with pytest.raises(BadRequest, match="16 bits"):
+    with raises_variant(PACKET_ID_OUT_OF_RANGE, identification=1 << 16):
         explained(Question(CLIENT, 1, farms.VIP4, 53, Protocol.UDP, identification=1 << 16))
 
 

@@ -121,11 +121,12 @@ def test_totals_survive_a_restart_and_are_not_counted_twice(farm: Served, tmp_pa
     assert (tmp_path / MEMORY_FILE).exists()
 
 
-def test_more_events_than_one_answer_holds(farm: Served, tmp_path: Path) -> None:
-    for _ in range(2500):
+def test_more_events_than_one_answer_holds(farm: Served, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("farmd.metrics.exporter._PAGE", 10)
+    for _ in range(25):
         farm.append("view.started", "")
     registry = registry_of(Client(farm.path), FACTS, tmp_path)
-    assert value(registry, "farm_views_started_total") == 2500
+    assert value(registry, "farm_views_started_total") == 25
 
 
 def test_totals_are_right_although_the_disk_refuses(farm: Served, tmp_path: Path) -> None:

@@ -68,16 +68,7 @@ def test_an_order_is_given_at_its_time(
     for _ in range(2):  # Also after a restart of farmd it is not given twice.
         night = Night(tmp_path)
         night.refuses = refuses
-
-        async def story(night: Night = night, expected: tuple[int, int] = (times, len(told))) -> None:
-            running = asyncio.create_task(night.plans.run())
-            for _ in range(600):
-                await asyncio.sleep(0.05)
-                if (len(night.given), len(night.told)) >= expected:
-                    break
-            running.cancel()
-
-        asyncio.run(story())
+        asyncio.run(night.plans.poll())
         assert night.given == [("POST", CALL["path"], Caller("ops", AccessRole.CONTROL))] * times
         assert night.told == told
         times, told = 0, []
@@ -137,15 +128,7 @@ def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: Path, b
     night = Night(tmp_path)
     night.accounts["ops"] = Account("ops", AccessRole.NOBODY, "", 2)
 
-    async def story() -> None:
-        running = asyncio.create_task(night.plans.run())
-        for _ in range(600):
-            await asyncio.sleep(0.05)
-            if night.given:
-                break
-        running.cancel()
-
-    asyncio.run(story())
+    asyncio.run(night.plans.poll())
     assert [caller for _, _, caller in night.given] == [Caller(by, AccessRole.NOBODY)]
 
 
@@ -155,11 +138,10 @@ def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_pat
     later = replace(night.plans._commands[0], id="2", at_s=time.time() + 3600)
 
     async def story() -> None:
-        running = asyncio.create_task(night.plans.run())
+        running = asyncio.create_task(night.plans.poll())
         await asyncio.sleep(0)  # It has begun to write that the first order is given.
         await night.plans._keep(new=later)
-        await asyncio.sleep(0.2)
-        running.cancel()
+        await running
 
     asyncio.run(story())
     assert len(night.given) == 1

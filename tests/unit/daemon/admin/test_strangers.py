@@ -27,7 +27,7 @@ from starlette.types import Message
 from farmd.access import accounts, authenticator, passes, secrets
 from farmd.access.authenticator import Authenticator
 from farmd.access.tries import FREE, LoginTries
-from farmd.base.errors import BadRequest, NotPermitted
+from farmd.base.errors import NotPermitted
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery
@@ -37,7 +37,9 @@ from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.modules import routes
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.accounts import USERS_UNREADABLE
 from farmd.model.callers import AccessRole, Caller
+from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
@@ -231,7 +233,7 @@ def test_another_nodes_garbage_is_no_list_of_accounts(change: dict[str, Any]) ->
     good = {"name": "ops", "role": "admin", "secret": "x", "revision": 1}
 
     assert accounts.parse(json.dumps([good]))
-    with pytest.raises(BadRequest, match="cannot be read"):
+    with raises_kind(USERS_UNREADABLE):
         accounts.parse(json.dumps([good | change]))
 
 

@@ -17,16 +17,18 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.clock import seconds_until
-from farmd.base.errors import FarmError, NotFound, Refused
+from farmd.base.errors import ConfigError, Refused
 from farmd.base.net.rpc_format import answer_line
 from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.modules.trial import StandbyTrial
-from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
+from tests.raising import raises_kind, raises_variant
 from tests.unit.hurried_loop import HurriedLoop
 
 MODULE = """\
@@ -138,7 +140,7 @@ def test_a_standby_is_tried_each_night(tmp_path: Path, monkeypatch: pytest.Monke
 
 def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -> None:
     stage = TrialStage(tmp_path, service="something")
-    with pytest.raises(NotFound, match="does not know how"):
+    with raises_kind(NO_STANDBY_TEST):
         stage.trial.begin()
     stage.keeper.standing = ModuleState.PRIM, Readiness.READY
     with pytest.raises(Refused, check=NOT_A_STANDBY.matches):
@@ -150,7 +152,7 @@ def test_a_module_says_at_what_time(tmp_path: Path) -> None:
     pair = parse_module(text + 'trial_at = "03:30"\n', tmp_path / "db/module.toml").pair
     assert pair is not None
     assert pair.trial_at == "03:30"
-    with pytest.raises(FarmError, match="trial_at"):
+    with pytest.raises(ConfigError, match="trial_at"):
         parse_module(text + 'trial_at = "3 o\'clock"\n', tmp_path / "db/module.toml")
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 0)) == 1800
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 30)) == 86400
@@ -230,10 +232,10 @@ def test_clones_on_one_disk_need_room_for_all_of_them(tmp_path: Path, monkeypatc
     monkeypatch.setattr("farmd.mirror.node.local.clone.os.statvfs", lambda _: room)
 
     check_room(clones[:1])
-    with pytest.raises(Refused, match="clone of the data needs"):
+    with raises_variant(NO_ROOM_FOR_CLONE):
         check_room(clones)
     room.f_blocks = 1 << 30
-    with pytest.raises(Refused, match="less than 5% of this disk is free"):
+    with raises_variant(CLONE_DISK_FULL, reserve=0.05):
         check_room(clones[:1])
 
 

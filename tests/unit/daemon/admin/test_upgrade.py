@@ -7,6 +7,7 @@ import asyncio
 import base64
 import hashlib
 import json
+import os
 import subprocess
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,17 +16,22 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import BadRequest, KernelError, Refused
+from farmd.base.errors import KernelError
 from farmd.cli.cluster import upgrade as order
 from farmd.cli.session import Session
 from farmd.daemon.admin import upgrade
 from farmd.daemon.api import server as api
+from farmd.findings.catalogue.admin import NOT_INSTALLED_FROM_PACKAGE, PACKAGE_DOES_NOT_FIT
+from farmd.findings.catalogue.install import NOT_A_PACKAGE
+from farmd.findings.catalogue.operations import PACKAGE_MISSING, UPGRADE_UNHEALTHY
+from farmd.findings.catalogue.usage import SEVERAL_PACKAGES
 from farmd.host import systemd
 from farmd.host.launch import SystemdUnits
 from farmd.install import layout
 from farmd.install.layout import Kind
 from farmd.model.answers import ServiceData
 from farmd.model.nodes import MemberState
+from tests.raising import raises_kind, raises_variant
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd, farm_status
 from tests.unit.install.debs import SUMS, deb
@@ -73,7 +79,6 @@ def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_fo
 def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upgrade, "_POLL_S", 0.01)
     told: list[tuple[object, ...]] = []
     unit = SimpleNamespace(runs=False)
     monkeypatch.setattr(upgrade.systemd, "show", AsyncMock(return_value=unit))
@@ -83,33 +88,35 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     progress.write_text("node1 runs 7.1\nall servers run the new version\n")
 
     async def story() -> None:
-        running = asyncio.create_task(part.run())
-        for said in ("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n"):
-            await asyncio.sleep(0.05)
+        for number, said in enumerate(
+            ("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n")
+        ):
+            await part.poll()
             assert told == []
             unit.runs = True
             with progress.open("a") as file:
                 file.write(said)
+            os.utime(progress, (number, number))
         unit.runs = False
-        await asyncio.sleep(0.05)
-        running.cancel()
+        await part.poll()
+        await part.poll()
 
     asyncio.run(story())
     assert told == [("upgrade.ended", "farmctl: the upgrade of node1: it went back")]
 
 
 @pytest.mark.parametrize(
-    ("name", "architecture", "installed", "said"),
+    ("name", "architecture", "installed", "kind", "values"),
     [
-        ("nginx", "amd64", Kind.DEB, "not a farmd package"),
-        ("farmd", "amd64", None, "not installed from its package here"),
-        ("farmd", "amd64", Kind.WHEEL, "pipx reinstall"),
-        ("farmd", "amd64", Kind.RPM, "Name the .rpm for x86_64"),
-        ("farmd", "arm64", Kind.DEB, "it is a .deb for aarch64"),
+        ("nginx", "amd64", Kind.DEB, NOT_A_PACKAGE, {}),
+        ("farmd", "amd64", None, NOT_INSTALLED_FROM_PACKAGE, {"remedy": "Upgrade it by hand"}),
+        ("farmd", "amd64", Kind.WHEEL, NOT_INSTALLED_FROM_PACKAGE, {"remedy": upgrade.package.WITH_PIPX}),
+        ("farmd", "amd64", Kind.RPM, PACKAGE_DOES_NOT_FIT, {"needed": "rpm", "architecture": "x86_64"}),
+        ("farmd", "arm64", Kind.DEB, PACKAGE_DOES_NOT_FIT, {"given": "deb", "built_for": "aarch64"}),
     ],
 )
 def test_only_a_package_of_farmd_that_fits_is_installed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, architecture: str, installed: Kind | None, said: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, architecture: str, installed: Kind | None, kind, values
 ) -> None:
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr("platform.machine", lambda: "x86_64")
@@ -117,7 +124,7 @@ def test_only_a_package_of_farmd_that_fits_is_installed(
     (tmp_path / "upgrade").mkdir()
     coming = deb(tmp_path / "upgrade" / "coming.package", name, architecture=architecture)
 
-    with pytest.raises(Refused, match=said):
+    with raises_variant(kind, **values):
         upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)._check()
     assert coming.exists()
 
@@ -146,6 +153,7 @@ def test_a_server_goes_back_if_something_new_is_wrong(
         "apt-get": "touch installed",
         "dpkg-deb": 'case "$*" in *--build*) touch old.deb ;; esac',
         "sleep": "",
+        "seq": "echo 1 2 3",  # Its tries.
         **dict.fromkeys(("dpkg", "dpkg-query"), ""),
     }
     (tmp_path / "bin").mkdir()
@@ -213,8 +221,9 @@ def test_an_upgrade_may_leave_out_a_server_that_is_away(tmp_path: Path, monkeypa
     monkeypatch.setattr(Session, "client", lambda _: server)
     deb(tmp_path / "new.deb")
 
-    with pytest.raises(Refused, match="node2 is failed"):
+    with raises_variant(UPGRADE_UNHEALTHY) as caught:
         order.upgrade(Session.from_environment(), [tmp_path / "new.deb"])
+    assert "node2 is failed" in caught.value.values["cause"]
     order.upgrade(Session.from_environment(), [tmp_path / "new.deb"], force=True)
 
     assert server.got == 1  # This one stands for node3 and node1.
@@ -225,9 +234,9 @@ def test_each_server_gets_its_kind_of_package_or_none_gets_any(tmp_path: Path, m
     monkeypatch.setattr(Session, "client", lambda session: servers[session.node])
     intel, arm = (deb(tmp_path / name, architecture=name) for name in ("amd64", "arm64"))
 
-    with pytest.raises(Refused, match=r"node3.*needs the \.deb for aarch64"):
+    with raises_variant(PACKAGE_MISSING, node="node3", kind="deb", architecture="aarch64"):
         order.upgrade(Session.from_environment(), [intel])
-    with pytest.raises(BadRequest, match="several packages"):
+    with raises_kind(SEVERAL_PACKAGES):
         order.upgrade(Session.from_environment(), [intel, deb(tmp_path / "other", version="3", architecture="arm64")])
     assert [server.got for server in servers.values()] == [0, 0, 0]
 

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as some
 from starlette.types import ASGIApp
 
@@ -69,9 +69,17 @@ def test_a_damaged_list_of_users_is_told_and_stops_nothing(tmp_path: Path) -> No
     assert told == ["users.unreadable"]
 
 
-@settings(max_examples=300, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(data=some.data())
-def test_nonsense_is_answered_in_words(app: ASGIApp, data: some.DataObject) -> None:
+@pytest.mark.parametrize("requests", [40, pytest.param(300, marks=pytest.mark.long)])
+def test_nonsense_is_answered_in_words(app: ASGIApp, requests: int) -> None:
+    @settings(max_examples=requests, deadline=None)
+    @given(data=some.data())
+    def check(data: some.DataObject) -> None:
+        send_nonsense(app, data)
+
+    check()
+
+
+def send_nonsense(app: ASGIApp, data: some.DataObject) -> None:
     paths = described(app)["paths"]
     path = data.draw(some.sampled_from(sorted(paths)))
     method = data.draw(some.sampled_from(sorted(paths[path])))

@@ -15,11 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import KernelError, Refused
 from farmd.base.net import httpd
 from farmd.client import Client
 from farmd.daemon.api import unix_socket
 from farmd.daemon.api.server import build
+from farmd.findings.catalogue.api import API_SOCKET_NOT_MADE
+from farmd.findings.catalogue.tools import API_SOCKET_BLOCKED, API_SOCKET_IN_USE
+from tests.raising import raises_kind, raises_variant
 from tests.unit.fake_farmd import FakeFarmd, clean_environment, serving
 
 _LISTENER = """
@@ -57,7 +59,7 @@ def test_the_socket_of_a_dead_daemon_is_replaced(tmp_path: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=clean_environment()) as daemon:
         assert daemon.stdout is not None
         daemon.stdout.readline()
-        with pytest.raises(Refused, match="another process serves it"), unix_socket.listening(path):
+        with raises_variant(API_SOCKET_IN_USE, path=path), unix_socket.listening(path):
             pass
         daemon.send_signal(signal.SIGKILL)
         daemon.wait()
@@ -121,7 +123,7 @@ def test_a_living_foreign_server_is_not_robbed(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(path))
         other.listen()
-        with pytest.raises(Refused, match="another process serves it"), unix_socket.listening(path):
+        with raises_variant(API_SOCKET_IN_USE, path=path), unix_socket.listening(path):
             pass
         assert path.exists()
 
@@ -130,7 +132,7 @@ def test_a_file_in_the_way_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     path.write_text("precious")
 
-    with pytest.raises(Refused, match="not a socket"), unix_socket.listening(path):
+    with raises_variant(API_SOCKET_BLOCKED, path=path), unix_socket.listening(path):
         pass
 
     assert path.read_text() == "precious"
@@ -140,12 +142,12 @@ def test_a_folder_that_is_missing_is_made_and_one_that_cannot_be_is_told(tmp_pat
     with unix_socket.listening(tmp_path / "a" / "b" / "api.sock"):
         pass
     (tmp_path / "file").write_text("")
-    with pytest.raises(KernelError, match="Run farmd as root"), unix_socket.listening(tmp_path / "file" / "api.sock"):
+    with raises_kind(API_SOCKET_NOT_MADE), unix_socket.listening(tmp_path / "file" / "api.sock"):
         pass
 
 
 def test_a_path_too_long_for_the_kernel_is_told(tmp_path: Path) -> None:
-    with pytest.raises(KernelError, match="too long"), unix_socket.listening(tmp_path / ("x" * 120)):
+    with raises_kind(API_SOCKET_NOT_MADE, cause="AF_UNIX path too long"), unix_socket.listening(tmp_path / ("x" * 120)):
         pass
 
 

@@ -20,7 +20,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd import __version__
-from farmd.base.errors import BadRequest, ConfigError, FarmError, KernelError, PeerError, Refused, TimedOut
+from farmd.base.errors import ConfigError, FarmError, KernelError, PeerError, Refused
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.farm import reader
@@ -36,8 +36,25 @@ from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
-from farmd.findings.catalogue.revisions import NO_NEW_KEY
+from farmd.findings.catalogue.api import SEVERAL_CHANGES
+from farmd.findings.catalogue.changes import (
+    CHANGE_UNDONE,
+    DATA_NODE_AWAY,
+    FORMER_MIRROR_EXISTS,
+    NODE_HAS_REPLICA,
+    NOT_A_REPLICA_NODE,
+    ONLY_KEYS_DIFFER,
+    ONLY_MEMBERS_DIFFER,
+    REPLICA_NODE_AWAY,
+    TOO_FEW_VOTERS_LEFT,
+    TOO_MANY_NEW_VOTERS,
+    VOTER_CHANGE_UNFINISHED,
+)
+from farmd.findings.catalogue.engine import FARM_RENAMED
+from farmd.findings.catalogue.founding import ONLY_HEARTBEATS
+from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAKER_UNUSABLE
+from farmd.findings.catalogue.operations import REVISION_LATE_BEHIND
+from farmd.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
 from farmd.joining import farm_text
 from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.generation import Generation
@@ -47,13 +64,14 @@ from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, ConfigId, VoterSet
 from farmd.operations import progress
-from farmd.operations.change import _undoing, wait_in_force
+from farmd.operations.change import wait_in_force
 from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
-from farmd.revisions.files import MEMBERS_STAY, ClusterFiles, StoredFile, difference, shared, summary, with_own
+from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
 from farmd.revisions.rekeying import KeyStep, after, former_members
 from farmd.revisions.revision import Revision, RevisionRank
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 
 KEY = KeyRing.new().render()
@@ -71,6 +89,8 @@ address = "192.0.2.101"
 [[rule]]
 port = 80
 """
+
+FULL = "it cannot be written: No space left on device"
 
 
 def members(count: int) -> str:
@@ -225,7 +245,7 @@ def test_a_farm_keeps_its_name(cluster: Cluster) -> None:
     files = cluster.files("node0")
     name = cluster.keepers["node0"].here()[0].farm
     other = replace(files, farm_toml=files.farm_toml.replace(f'name = "{name}"', 'name = "other"', 1))
-    with pytest.raises(Refused, match="cannot be called other while it serves"):
+    with raises_kind(FARM_RENAMED, new_name="other"):
         asyncio.run(cluster.change("node0", other, "ops", "a test"))
 
 
@@ -250,11 +270,11 @@ def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_the_chan
     files = replace(cluster.files("node0"), modules=module)
 
     cluster.away = {"node1"}
-    with pytest.raises(Refused, match="node1 has the module's data, but does not answer"):
+    with raises_variant(DATA_NODE_AWAY, module="shop", node="node1"):
         asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1")))
     assert cluster.keepers["node0"].newest().number == 0
     cluster.away = set()
-    with pytest.raises(BadRequest, match="keeps no data on node0"):
+    with raises_kind(NOT_A_REPLICA_NODE, node="node0"):
         asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node0")))
     asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1")))
 
@@ -267,7 +287,7 @@ def test_only_a_new_mirror_needs_both_of_its_servers(cluster: Cluster) -> None:
     files = replace(cluster.files("node1"), modules={"shop/module.toml": StoredFile(text)})
 
     cluster.away = {"node2"}
-    with pytest.raises(Refused, match="needs both of its servers, and node2 does not answer"):
+    with raises_variant(REPLICA_NODE_AWAY, node="node2"):
         asyncio.run(cluster.change("node1", files, "ops", "a test", content=content))
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
 
@@ -288,7 +308,7 @@ def test_without_a_majority_only_who_takes_the_risk_changes_anything(cluster: Cl
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
 
-    with pytest.raises(Refused, match="1 of 3 voters"):
+    with raises_kind(TOO_FEW_REACHED, reached=1, voters=3):
         asyncio.run(cluster.change("node0", files, "ops", "a test"))
     made, _ = asyncio.run(cluster.change("node0", files, "ops", "a test", alone=True))
 
@@ -319,7 +339,7 @@ def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkeypatch:
     cluster = Cluster(tmp_path, 2)
     cluster.away = {"node1"}
     new = Newcomer(cluster, tmp_path, monkeypatch)
-    with pytest.raises(Refused, match="1 of 2 voters"):
+    with raises_kind(TOO_FEW_REACHED, reached=1, voters=2):
         asyncio.run(new.join(replaced="node1"))
     asyncio.run(new.join(replaced="node1", alone=True))
     assert str(new.keeper.here()[0].members[1].addresses[0]) == "192.0.2.40"
@@ -484,7 +504,7 @@ def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     *_, applied, undone = asyncio.run(api_of(keeper)._all(request))["revisions"]
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
-    with pytest.raises(Refused, match=r"nobody confirmed .* farmd has undone .* `farmctl rollback 1`"):
+    with raises_variant(CHANGE_UNDONE, number=1, cause=keeper.basis().why):
         api_of(keeper)._wanted(ChangeBody(confirm=True), keeper.basis())
 
 
@@ -760,7 +780,7 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 2).keepers["node0"]
     api = api_of(keeper)
 
-    with pytest.raises(BadRequest, match="remove and keys: these are several changes"):
+    with raises_variant(SEVERAL_CHANGES, changes=["remove", "keys"]):
         api._wanted(ChangeBody(remove="node1", keys="add", confirm=False), keeper.newest())
     files, why = api._wanted(ChangeBody(remove="node1", keys=None), keeper.newest())
     assert why == "node1 is removed"
@@ -775,8 +795,10 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
     voted = replace(files, farm_toml=farm_text.with_third_vote(files.farm_toml, place))
     stores = chain([FolderStore(tmp_path)], repeat(FolderStore(tmp_path / "not mounted")))
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: next(stores))
-    with pytest.raises(Refused, match=rf"the store {place}: node[12] cannot use it: .*No such file"):
+    with raises_kind(TIEBREAKER_UNUSABLE, place=place) as caught:
         asyncio.run(cluster.change("node0", voted, "ops", "a mistake"))
+    assert caught.value.values["server"] in ("node1", "node2")
+    assert "No such file" in caught.value.values["cause"]
     assert cluster.files("node0") == files
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
@@ -831,19 +853,26 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
     old = Cluster(tmp_path).files("node0")
     new = replace(old, keys={"farm.key": KeyRing.new().render()})
     more = replace(new, farm_toml=f"{new.farm_toml}\n# more\n")
-    with pytest.raises(Refused, match="differs only in its keys"):
+    with raises_variant(ONLY_KEYS_DIFFER):
         back_to(1, old, new)
     assert back_to(1, old, more) == (new, "back to revision 1, except for the keys")
     assert back_to(1, new, more) == (new, "back to revision 1")
-    assert _undoing(difference(old, more), 15).startswith("the new farm.key will stay in any case; any other change")
-    assert _undoing(difference(new, more), 15).startswith("it is taken back in 15 s")
-    assert _undoing(f"{difference(new, more)}\n{MEMBERS_STAY}", 15).startswith("the new server addresses and")
+
+
+def test_farmd_names_the_files_that_a_timed_undo_keeps(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 1)
+    api, files = api_of(cluster.keepers["node0"]), cluster.with_vip("node0", "192.0.2.102")
+    asyncio.run(cluster.catch_up())
+    assert asyncio.run(api._current(Mock()))["kept_by_undo"] == []
+    files = replace(files, keys={"farm.key": KeyRing.new().render()})
+    asyncio.run(cluster.change("node0", files, "ops", "a test", confirm_s=60))
+    assert asyncio.run(api._current(Mock()))["kept_by_undo"] == ["farm.key"]
 
 
 def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:
     old = Cluster(tmp_path).files("node0")
     moved = replace(old, farm_toml=farm_text.with_address(old.farm_toml, "node2", "10.77.0.31"))
-    with pytest.raises(Refused, match="differs only in servers, their names or their addresses"):
+    with raises_variant(ONLY_MEMBERS_DIFFER):
         back_to(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
     assert back_to(1, old, more) == (moved, "back to revision 1, except for the servers and their addresses")
@@ -868,7 +897,7 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
 
     files, _ = api._wanted(ChangeBody(remove="node1"), newest)
     assert [member.name for member in folder.check(files, keeper.farm_toml).members] == ["node0", "node2"]
-    with pytest.raises(Refused, match=r"module db has a copy .* `farmctl replace node2`"):
+    with raises_kind(NODE_HAS_REPLICA, module="db", node="node2"):
         api._wanted(ChangeBody(remove="node2"), newest)
 
 
@@ -879,7 +908,7 @@ def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cl
     store = ConfigStore(cluster.keepers["node0"].farm_toml.with_name("state"))
     voter_set = VoterSet(Ballot(7, NodeId(2), BootId(1)), (frozenset({NodeId(2)}),))
     store.write_voter_set(voter_set_text(voter_set))
-    with pytest.raises(Refused, match="has not ended, so the farm still needs node2"):
+    with raises_kind(VOTER_CHANGE_UNFINISHED, gone=["node2"]):
         asyncio.run(cluster.change("node0", without, "ops", "a test"))
 
     store.write_voter_set(voter_set_text(replace(voter_set, lists=(frozenset(map(NodeId, range(3))),))))
@@ -898,7 +927,7 @@ def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_
     with pytest.MonkeyPatch.context() as full:
         for node in ("node1", "node2"):
             fill_disk(full, cluster.keepers[node])
-        with pytest.raises(PeerError, match=r"only 0 of 3 .* on node1 it cannot be written: No space .*; on node2"):
+        with raises_kind(TOO_FEW_HAVE_REVISION, reached=0, voters=3, cause=f"on node1 {FULL}; on node2 {FULL}"):
             asyncio.run(cluster.change("node0", files, "ops", "a test"))
     assert cluster.keepers["node0"].newest().number == 0
 
@@ -922,7 +951,7 @@ def test_apply_does_not_call_a_revision_in_force_that_this_server_lacks(monkeypa
     session = Mock()
     session.client().configuration().data = {"is_in_force": True, "revision": {"number": 4}, "why_behind": "it is full"}
     session.client().status().data = {"members": [{"name": "node0", "self": True, "state": "serving"}]}
-    with pytest.raises(TimedOut, match=r"revision 5 is not in force .*: on node0 it is full"):
+    with raises_variant(REVISION_LATE_BEHIND, number=5, cause="on node0 it is full"):
         progress.run(wait_in_force(session, 5))
 
 
@@ -972,7 +1001,7 @@ def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, m
     apis = [api_of(keeper) for keeper in (first, full, removed)]
     fill_disk(monkeypatch, full)
     files, why = apis[0]._wanted(ChangeBody(remove="node3"), first.newest())
-    with pytest.raises(PeerError, match=r"only 2 of 4 .* on node1 it cannot be written"):
+    with raises_kind(TOO_FEW_HAVE_REVISION, reached=2, voters=4, cause=f"on node1 {FULL}"):
         asyncio.run(cluster.change("node0", files, "ops", why))
     for keeper in (full, removed):
         asyncio.run(keeper._fetch(first.here()[0].me))
@@ -987,12 +1016,12 @@ def test_servers_that_are_heard_but_do_not_answer_are_not_called_away(cluster: C
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
     cluster.keepers["node0"].heard = AsyncMock(return_value=[0, 2])
-    with pytest.raises(Refused, match=r"heartbeats come from node2, .* farm-web there \(TCP port 4807\)") as refusal:
+    with raises_kind(ONLY_HEARTBEATS, nodes=["node2"], port=4807) as refusal:
         asyncio.run(cluster.change("node0", files, "ops", "a test"))
-    assert "--alone" not in str(refusal.value)
+    assert "--alone" not in refusal.value.next_step
 
     cluster.keepers["node0"].heard = AsyncMock(return_value=[0])
-    with pytest.raises(Refused, match="only 1 of 3 voters"):
+    with raises_kind(TOO_FEW_REACHED, reached=1, voters=3):
         asyncio.run(cluster.change("node0", files, "ops", "a test"))
 
 
@@ -1004,13 +1033,13 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
         asyncio.run(cluster.change("node0", files, "ops", "a test", **how))
 
     cluster.away = {"node3", "node4", "node5"}
-    with pytest.raises(Refused, match=r"with node3, node4 and node5, .* not a majority of the 6 .*`farmctl invite`"):
+    with raises_variant(TOO_MANY_NEW_VOTERS, new=["node3", "node4", "node5"], voters=6):
         apply(6)
     apply(5)
     apply(6, alone=True)
-    with pytest.raises(Refused, match=r"only 3 of 6 .* never existed, .* `farmctl apply --alone`"):
+    with raises_kind(TOO_FEW_REACHED, reached=3, voters=6):
         apply(5)
-    with pytest.raises(Refused, match="never existed, add --alone to `farmctl apply`"):
+    with raises_variant(TOO_FEW_VOTERS_LEFT):
         apply(3)
     apply(3, alone=True)
 
@@ -1141,7 +1170,7 @@ def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(clust
     asyncio.run(cluster.change("node1", without, "ops", "removed"))
     cluster.away = set()
 
-    with pytest.raises(Refused, match=f"{late} still has an earlier mirror"):
+    with raises_kind(FORMER_MIRROR_EXISTS, server=late):
         asyncio.run(cluster.change("node1", files, "ops", "too early"))
     (mirror / "mirror.toml").unlink()
     assert asyncio.run(cluster.change("node1", files, "ops", "added again"))[0].number == 4

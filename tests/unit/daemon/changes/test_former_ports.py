@@ -11,12 +11,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import Refused
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.former_ports import note_ports, two_databases
 from farmd.daemon.changes.reload import Reloader
-from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING
+from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING, TWO_DATABASES
+from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.changes.test_rollback import before_a_database, order
@@ -39,7 +39,7 @@ def cluster(tmp_path: Path) -> Cluster:
 def test_a_rollback_brings_the_rule_back_only_after_a_person_has_allowed_it(cluster: Cluster, tmp_path: Path) -> None:
     order(cluster, module="db")
     file = tmp_path / "node0/state/mirrored-ports/db"
-    with pytest.raises(Refused, match=f"two databases.*delete {file} "):
+    with raises_kind(TWO_DATABASES, former="db", file=file):
         order(cluster, revision=1)
     file.unlink()
     assert order(cluster, revision=1) == 4

@@ -16,6 +16,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes import host_rules
 from farmd.daemon.changes.startup import examine
 from farmd.daemon.changes.warnings import delivery_warnings, paragraphs, services_warnings
+from farmd.findings.catalogue.changes import NO_SUCH_SERVICE
 from farmd.host import systemd
 from farmd.model.nodes import Role
 from tests.unit import farms
@@ -34,7 +35,7 @@ def web(unit: str, *pair: str) -> FarmConfig:
 
 
 def refuses(config: FarmConfig, now: FarmConfig, *, is_agreed: bool = False) -> bool:
-    return any("knows no service" in one.cause for one in examine(config, is_agreed, now))
+    return any(NO_SUCH_SERVICE.matches(one) for one in examine(config, is_agreed, now))
 
 
 def test_only_an_unknown_new_service_of_an_existing_module_is_refused() -> None:

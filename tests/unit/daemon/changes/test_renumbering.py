@@ -7,11 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.base.errors import Refused
 from farmd.config.farm.config_id import agreed_text, with_agreed
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.cluster_rules import check_members, check_numbers
+from farmd.findings.catalogue.changes import MEMBER_RENUMBERED, NUMBER_TAKEN
 from farmd.model.nodes import NodeId
+from tests.raising import raises_kind
 from tests.unit import farms
 
 BEFORE = farms.config()
@@ -24,14 +25,14 @@ def numbered(*numbers: int) -> FarmConfig:
 
 @pytest.mark.parametrize("after", [numbered(1, 0, 2), numbered(1, 2, 3)])
 def test_a_server_cannot_get_the_number_of_another_server(after: FarmConfig) -> None:
-    with pytest.raises(Refused, match="node1 would get the number 1, which node2 has now"):
+    with raises_kind(NUMBER_TAKEN, node="node1", number=1, owner="node2"):
         check_numbers(BEFORE, after)
     with pytest.raises(ValueError, match="node1 is not in it"):
         with_agreed(after, agreed_text(BEFORE))
 
 
 def test_a_refusal_of_too_many_new_numbers_speaks_of_the_number() -> None:
-    with pytest.raises(Refused, match="node1 would leave the farm to get the number 7"):
+    with raises_kind(MEMBER_RENUMBERED, node="node1", number=7):
         check_members(BEFORE, numbered(7, 8, 2))
 
 

@@ -12,7 +12,6 @@ from unittest.mock import AsyncMock, MagicMock, Mock, patch
 
 import pytest
 
-from farmd.base.errors import Refused
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.daemon.changes.edits import back_to
@@ -20,11 +19,31 @@ from farmd.daemon.changes.former_ports import note_ports
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.revision_check import check_undo
 from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
+from farmd.findings.catalogue.changes import (
+    CHANGE_ENDS_MIRROR,
+    CONFIRMED_TOO_LATE,
+    EDIT_NOT_APPLIED,
+    MEMBER_WAS_REMOVED,
+    PORT_CHANGE_WAITS,
+    PORT_UNTESTED,
+    ROLLBACK_ENDS_MIRROR,
+    ROLLBACK_REVIVES_MIRROR,
+    UNDO_ENDS_MIRROR,
+    UNDO_OF_NAMES,
+)
+from farmd.findings.catalogue.revisions import (
+    LAST_CHANGE_UNDONE,
+    MODULE_CHANGE_UNDONE,
+    MODULE_ROLLBACK_REVIVES_MIRROR,
+    REVISION_TAKEN_BACK,
+)
+from farmd.findings.catalogue.traffic import TWO_DATABASES
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.nodes import NodeId
 from farmd.operations.change import _before_last_change, _refuse_if_taken_back
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster, api_of
 from tests.unit.daemon.changes.test_rules import started
@@ -58,7 +77,7 @@ def reload(cluster: Cluster) -> None:
 def test_a_rollback_after_an_undo_takes_back_only_a_reload(waiting: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.changes.coordinator.time.time", lambda: 4e9)
     asyncio.run(waiting.catch_up())
-    with pytest.raises(Refused, match="farmd has undone it already"):
+    with raises_variant(LAST_CHANGE_UNDONE):
         target(waiting)
     reload(waiting)
     assert target(waiting) == 3
@@ -79,7 +98,7 @@ def test_a_confirmation_fails_if_its_locks_come_too_late(waiting: Cluster, monke
         return await deliver(*question)
 
     monkeypatch.setattr(waiting, "deliver", slowly)
-    with pytest.raises(Refused, match="the 60 s for confirming revision 2 are over"):
+    with raises_variant(CONFIRMED_TOO_LATE, confirm_s=60, number=2):
         confirm(waiting)
     assert [one.newest().number for one in waiting.keepers.values()] == [2, 2, 2]
 
@@ -117,7 +136,7 @@ def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Pat
     text = old.farm_toml.replace("node1", "web1").replace("number = 1", "number = 7")
     assert "and names" in paragraphs(undo_warnings(old, old, replace(old, farm_toml=text)))
     check_undo(old, replace(old, farm_toml=text), keeper.farm_toml)
-    with pytest.raises(Refused, match="whether web1 is a new name of node1"):
+    with raises_variant(UNDO_OF_NAMES, new="web1", old="node1"):
         check_undo(old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
 
 
@@ -151,7 +170,7 @@ def order(cluster: Cluster, **body: Any) -> int:
 def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     text = cluster.files("node0").farm_toml.replace("[farm]", "[farm]\nport = 4900")
-    with pytest.raises(Refused, match=r"UDP port 4900 .* `farmctl apply` of its own"):
+    with raises_kind(PORT_UNTESTED, subject="the new heartbeat port", port=4900):
         order(cluster, farm_toml=f'{text}role = "witness"\n')
     assert order(cluster, farm_toml=text) == 1
     assert order(cluster, revision=0) == 2
@@ -189,7 +208,7 @@ def test_a_rollback_gives_new_engines_a_port_only_when_that_is_in_force(tmp_path
     order(cluster, confirm=True)
 
     def assert_refused() -> None:
-        with pytest.raises(Refused, match=r"blocks UDP port 4804.*`port = 4804`.*`farmctl rollback REVISION`"):
+        with raises_kind(PORT_UNTESTED, subject="rollback", port=4804):
             order(cluster, revision=0, alone=alone)
 
     assert_refused()
@@ -225,7 +244,7 @@ def test_another_unconfirmed_change_lets_no_rollback_give_new_engines_an_unteste
     put_in_force(cluster)
     order(cluster, confirm=True)
     order(cluster, farm_toml=f"# edited\n{cluster.files('node0').farm_toml}", confirm_s=60)
-    with pytest.raises(Refused, match="blocks UDP port 4804"):
+    with raises_kind(PORT_UNTESTED, subject="rollback", port=4804):
         order(cluster, revision=0)
 
 
@@ -236,7 +255,7 @@ def test_no_new_engine_is_ordered_while_a_port_waits(tmp_path: Path, confirm_s: 
     new = old.replace("[farm]", "[farm]\nport = 4900")
     assert order(cluster, farm_toml=new) == 1
     for text in (new, old):
-        with pytest.raises(Refused, match=r"4900 still waits.*`port = 4804`"):
+        with raises_kind(PORT_CHANGE_WAITS, port=4900, old_port=4804):
             order(cluster, farm_toml=f'{text}role = "witness"\n', confirm_s=confirm_s)
     assert order(cluster, farm_toml=old) == 2
 
@@ -271,7 +290,7 @@ def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
     keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
-    with pytest.raises(Refused, match=r"was NOT applied.*Copy only the lines"):
+    with raises_kind(EDIT_NOT_APPLIED):
         order(cluster)
     keeper.farm_toml.with_name(folder.EDITED).unlink()
     assert order(cluster) == 1
@@ -281,7 +300,7 @@ def test_a_stale_file_does_not_bring_back_a_removed_server_that_still_has_the_ke
     cluster = started(tmp_path)
     stale = cluster.files("node0").farm_toml
     order(cluster, remove="node2")
-    with pytest.raises(Refused, match="it names node2, which an earlier change has taken out"):
+    with raises_kind(MEMBER_WAS_REMOVED, names=["node2"]):
         order(cluster, farm_toml=stale)
     assert order(cluster, farm_toml=stale, alone=True) == 2
 
@@ -304,7 +323,7 @@ def test_a_rollback_takes_no_mirror_module_away(tmp_path: Path, port: int) -> No
     order(cluster)
     for confirm_s in (0, 60):
         made = order(cluster, farm_toml=f"# edited\n{cluster.files('node0').farm_toml}", confirm_s=confirm_s)
-        with pytest.raises(Refused, match="farmctl module remove db"):
+        with raises_variant(ROLLBACK_ENDS_MIRROR, module="db"):
             order(cluster, revision=1)
         assert order(cluster, revision=2) == made + 1
 
@@ -317,13 +336,13 @@ def test_a_rollback_takes_an_unconfirmed_mirror_module_away(tmp_path: Path) -> N
 
 def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Path) -> None:
     cluster, module = before_a_database(tmp_path, 5432)
-    with pytest.raises(Refused, match="Add the module without --confirm"):
+    with raises_variant(UNDO_ENDS_MIRROR, module="db"):
         order(cluster, confirm_s=60)
     order(cluster)
     note_ports(replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0/state"))
     with_rule = cluster.files("node0").farm_toml
     assert (order(cluster, module="db"), module.exists()) == (3, False)
-    with pytest.raises(Refused, match=r"two databases.*farmctl module remove db"):
+    with raises_kind(TWO_DATABASES, former="db"):
         order(cluster, farm_toml=with_rule)
 
 
@@ -331,7 +350,7 @@ def test_apply_takes_no_mirror_module_away(tmp_path: Path) -> None:
     cluster, module = before_a_database(tmp_path, 80)
     order(cluster)
     shutil.rmtree(module)
-    with pytest.raises(Refused, match="farmctl module remove db"):
+    with raises_variant(CHANGE_ENDS_MIRROR, module="db"):
         order(cluster)
 
 
@@ -347,9 +366,9 @@ def test_neither_rollback_nor_undo_brings_a_mirror_module_back(tmp_path: Path) -
     cluster, _ = before_a_database(tmp_path, 80)
     order(cluster)
     order(cluster, module="db")
-    with pytest.raises(Refused, match="module add` on the server with the data"):
+    with raises_variant(ROLLBACK_REVIVES_MIRROR, module="db"):
         order(cluster, revision=2)
-    with pytest.raises(Refused, match="module add` on the server with the data"):
+    with raises_variant(MODULE_ROLLBACK_REVIVES_MIRROR, module="db"):
         undo(MagicMock(), "db", cluster.keepers["node0"].farm_toml)
 
 
@@ -388,7 +407,7 @@ def test_a_modules_earlier_version_is_one_that_was_applied(tmp_path: Path, monke
     one, two = (each.revision for each in archive.all()[-2:])
     archive.add(replace(two, number=two.number + 1, files=one.files, is_undo=True))
     folder.put(one.files, farm_toml)
-    with pytest.raises(Refused, match="undone that already"), folder.earlier_module(farm_toml, "web"):
+    with raises_variant(MODULE_CHANGE_UNDONE, module="web"), folder.earlier_module(farm_toml, "web"):
         pass
 
 
@@ -399,7 +418,7 @@ def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cl
 
     check()
     order(waiting, revision=1)
-    with pytest.raises(Refused, match="revision 2 was never confirmed"):
+    with raises_variant(REVISION_TAKEN_BACK, number=2):
         check()
 
 

@@ -11,17 +11,27 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import PeerError, Refused
+from farmd.base.errors import PeerError
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.changes.proposal import Via
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
 from farmd.daemon.changes.revision_check import check_revision
+from farmd.findings.catalogue.changes import (
+    AGREEING_VOTERS_AWAY,
+    ENGINE_WITHOUT_FARMD,
+    KEY_NOT_IN_USE,
+    NEW_VOTERS_AWAY,
+    RESTART_LOSES_QUORUM,
+    SEVERAL_ROLE_CHANGES,
+)
+from farmd.findings.catalogue.revisions import AWAITS_CONFIRMATION, TOO_FEW_REACHED
 from farmd.model.callers import AccessRole, Caller
 from farmd.operations import change as operation
 from farmd.operations import progress
 from farmd.revisions import folder
 from farmd.revisions.change_lock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
+from tests.raising import raises_kind, raises_variant
 from tests.unit.daemon.changes.test_coordinator import Cluster, Newcomer, api_of, members
 
 
@@ -47,7 +57,7 @@ def write_strange_key(home: Path) -> str:
 def test_a_key_that_the_servers_do_not_know_is_refused_and_rekey_is_not(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     write_strange_key(tmp_path)
-    with pytest.raises(Refused, match=r"use another key now.*farmctl rekey"):
+    with raises_variant(KEY_NOT_IN_USE):
         proposed(cluster)
     for step in ("add", "use", "drop"):
         asyncio.run(cluster.change("node0", proposed(cluster, keys=step), "ops", step))
@@ -71,7 +81,7 @@ def test_roles_change_one_at_a_time(tmp_path: Path) -> None:
     text = cluster.files("node0").farm_toml
     first, second = (text.replace(f"number = {n}\n", f'number = {n}\nrole = "witness"\n') for n in (1, 2))
     asyncio.run(cluster.change("node0", proposed(cluster, farm_toml=first), "ops", "a witness"))
-    with pytest.raises(Refused, match=r"node1 and node2 would leave.*one role at a time"):
+    with raises_kind(SEVERAL_ROLE_CHANGES, changed=["node1", "node2"]):
         proposed(cluster, farm_toml=second)
 
 
@@ -82,7 +92,7 @@ def test_no_new_engines_while_an_old_one_runs_without_its_farmd(tmp_path: Path) 
     files = cluster.with_vip("node0", "192.0.2.102")
     asyncio.run(cluster.change("node0", files, "ops", "the engines stay"))
     external = replace(files, farm_toml=files.farm_toml.replace("[farm]\n", '[farm]\ndelivery = "external"\n'))
-    with pytest.raises(Refused, match="on node2 the engine runs and farmd does not answer"):
+    with raises_kind(ENGINE_WITHOUT_FARMD, names=["node2"]):
         asyncio.run(cluster.change("node0", external, "ops", "new engines"))
     assert cluster.files("node1") == files
     keeper.heard = AsyncMock(return_value=[1])
@@ -108,7 +118,7 @@ WITNESS = "number = 2\n", 'number = 2\nrole = "witness"\n'
 
 def test_no_new_engine_for_a_voter_that_the_majority_needs_while_another_is_away(tmp_path: Path) -> None:
     cluster = without_node1(tmp_path)
-    with pytest.raises(Refused, match=r"node2 would leave .* without node1 nobody would serve"):
+    with raises_variant(RESTART_LOSES_QUORUM, names=["node2"], away="node1"):
         edit(cluster, *WITNESS)
     assert edit(cluster, *WITNESS, alone=True) == 1
 
@@ -120,7 +130,7 @@ def test_five_voters_can_spare_one_that_is_away_and_one_that_gets_a_new_engine(t
 @pytest.mark.parametrize("new", ["", members(3).removeprefix(members(2)).replace("= 2", "= 7")], ids=["gone", "number"])
 def test_a_server_that_was_not_asked_is_not_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, new: str) -> None:
     monkeypatch.setattr("farmd.daemon.changes.round._RETRY_S", 0.001)
-    with pytest.raises(Refused, match=r"without node1, no majority .* \(node2\) has no vote .* Bring node1 back"):
+    with raises_variant(AGREEING_VOTERS_AWAY, away="node1", unasked="node2"):
         edit(without_node1(tmp_path), members(3).removeprefix(members(2)), new)
 
 
@@ -132,14 +142,14 @@ def test_nobody_asks_for_locks_until_the_first_ones_have_run_out(
     cluster.keepers["node0"].ask = slow
     monkeypatch.setattr("farmd.daemon.changes.round._RETRY_S", 0.001)
     monkeypatch.setattr("farmd.daemon.changes.round.boot_ns", lambda: slow.call_count * 3 * 10**9)
-    with pytest.raises(Refused, match="only 1 of 3 voters"):
+    with raises_kind(TOO_FEW_REACHED, reached=1, voters=3):
         edit(cluster, *WITNESS)
     assert sum(not call.args[2]["ends"] for call in slow.call_args_list) * 3 * 10**9 < LOCK_NS
 
 
 def test_no_voters_that_could_not_take_the_change_back(tmp_path: Path) -> None:
     cluster = without_node1(tmp_path)
-    with pytest.raises(Refused, match=r"without node1, .* not a majority of the new voters"):
+    with raises_variant(NEW_VOTERS_AWAY, away="node1"):
         edit(cluster, "[farm]\n", '[farm]\nvoters = ["node1", "node2"]\n')
     assert edit(cluster, "[farm]\n", '[farm]\nvoters = ["node0", "node2"]\n') == 1
 
@@ -171,16 +181,15 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
 
     request = Mock(**{"state.caller": Caller("eve", AccessRole.ADMIN)})
-    waits = r"revision 1, by ops, is not confirmed .* `farmctl confirm`.* `farmctl rollback`"
-    with pytest.raises(Refused, match=waits):
+    with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
         asyncio.run(new.join())
     removals: list[dict[str, Any]] = [{"remove": "node2"}, {"module": "shop"}]
     others: list[dict[str, Any]] = [{}, {"keys": "add"}, {"third_vote": ""}, {"confirm_s": 9, "alone": True}]
     for body in others + removals:
-        with pytest.raises(Refused, match=waits):
+        with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
             asyncio.run(api._change(request, ChangeBody(**body)))
     for body in removals:
-        with pytest.raises(Refused, match=waits):
+        with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):
             asyncio.run(api._compare(request, DifferenceBody(**body)))
     asyncio.run(api._compare(request, DifferenceBody()))
     assert 0 < asyncio.run(api._current(request))["confirm_left_s"] < 60

@@ -10,15 +10,22 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import FarmError, PeerError, Refused, error_of
+from farmd.base.errors import FarmError, PeerError, error_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.farm_backend import DaemonBackend
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.policy.preflight import check_drain
 from farmd.daemon.policy.snapshot import Snapshot
+from farmd.findings.catalogue.member_commands import (
+    CANNOT_CALL_BACK,
+    LAST_NODE,
+    UNSERVED_AFTER_UNDO,
+    WEIGHT_HAS_NO_EFFECT,
+)
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, seen
@@ -55,7 +62,7 @@ def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules()
     call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"})
 
     call.side_effect = _SILENT
-    with pytest.raises(Refused, match="no other node"):
+    with raises_variant(LAST_NODE):
         asyncio.run(backend.drain("node2", force=False, reason=None))
 
 
@@ -69,7 +76,7 @@ def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
     assert ask.await_count == (role is Role.NODE), "a node may have been drained, too"
 
     call.side_effect = _SILENT
-    with pytest.raises(PeerError, match="cannot be called back"):
+    with raises_kind(CANNOT_CALL_BACK, node="node2"):
         asyncio.run(backend.ready("node2"))
 
     call.side_effect = error_of("config", "farm.toml:39:9", "this is not TOML", "Correct the line")
@@ -85,7 +92,7 @@ def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch
     backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
 
     assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
-    with pytest.raises(Refused, match="all clients of db go to one node"):
+    with raises_kind(WEIGHT_HAS_NO_EFFECT, groups=["db"]):
         asyncio.run(backend.set_weight("node3", 50, "db"))
 
     assert [call.args[0].group for call in ordered.await_args_list] == [0, 2]
@@ -110,7 +117,7 @@ def test_an_order_must_leave_a_node_that_serves_after_the_undo(
         asyncio.run(backend.drain("node0", False, None) if order == "drain" else backend.set_weight("node0", 0, None))
 
     give(seen({}))
-    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve"):
+    with raises_kind(UNSERVED_AFTER_UNDO):
         give(without_second)
     asyncio.run(cluster.change("node0", files, "ops", "confirmed", is_verdict=True))
     give(without_second)
@@ -120,7 +127,7 @@ def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() 
     old = replace(FARM.groups[0], name="old", index=len(FARM.groups))
     undone = replace(FARM, groups=(*FARM.groups, old), weights=(*FARM.weights, {ONE: 100, TWO: 100}))
     check_drain(Snapshot(FARM, seen({}), undone), FARM.members[ONE])
-    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve group old"):
+    with raises_kind(UNSERVED_AFTER_UNDO, group="old"):
         check_drain(Snapshot(FARM, seen({}, frozenset({TWO})), undone), FARM.members[ONE])
 
     unserved = replace(undone, weights=(*FARM.weights, {}))  # No drain makes that worse.

@@ -13,19 +13,21 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import BadRequest, PeerError, Refused
 from farmd.cluster.protocol.third_vote import ReadVote, VoteRecord, WriteVote
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.warnings import warnings
 from farmd.daemon.membership import third_vote
 from farmd.daemon.membership.third_vote import Marks, StoreChange, ThirdVoteController
+from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
+from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from farmd.registers.store import StoredValue, no_answer
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
+from tests.raising import raises_kind, raises_variant
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config, report, view
 
@@ -97,7 +99,7 @@ def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monke
     monkeypatch.setattr(third_vote, "_ANSWER_S", 0.05)
     keeper = keeper_of(config(tmp_path))
     before = set(threading.enumerate())
-    with pytest.raises(PeerError, match="no answer came"):
+    with raises_variant(STORE_SILENT):
         asyncio.run(keeper._answer(store, ReadVote()))
     assert [thread.daemon for thread in set(threading.enumerate()) - before] == [True]
     keeper._marks = Marks("now", frozenset({"now"}))
@@ -135,7 +137,7 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
     assert isinstance(free, VoteRecord)
     assert removed._ask(store, WriteVote(free, VoteRecord(NodeId(1), 1)))
     assert member._ask(store, ReadVote()) == VoteRecord(NodeId(1), 2), "it may have been granted just now"
-    with pytest.raises(Refused, match="newer keys"):
+    with raises_kind(NO_VOTE_FOR_OLD_KEYS):
         removed._ask(store, ReadVote())
     record = member._ask(store, ReadVote())
     assert isinstance(record, VoteRecord)
@@ -161,7 +163,7 @@ def test_a_credentials_file_with_a_mistake_is_a_problem_at_once(tmp_path: Path) 
     (tmp_path / "third-vote.key").write_text("nonsense")
     two = replace(config(), path=tmp_path / "farm.toml", third_vote="https://192.0.2.1/votes")
     keeper = keeper_of(two)
-    with pytest.raises(BadRequest, match="this is not `name: value`"):
+    with raises_variant(CREDENTIALS_MALFORMED):
         asyncio.run(keeper.run())
     (problem,) = asyncio.run(keeper.show()).problems
     assert "this is not `name: value`" in problem["text"]

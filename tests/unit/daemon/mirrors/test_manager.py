@@ -25,6 +25,7 @@ from farmd.daemon.mirrors.status import ServerNames, disk_advice
 from farmd.daemon.runtime.process import MISSED, ProcessEvent
 from farmd.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
 from farmd.findings.catalogue.host import START_FAILED
+from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
@@ -33,6 +34,7 @@ from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _whom_to_promote, _why
 from farmd.model.nodes import NodeId, Role
+from tests.raising import raises_kind
 from tests.unit.findings.worded import mirror_problems
 
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
@@ -150,7 +152,7 @@ def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path,
     assert ("starts it again" in text, "`farmctl module stop m`" in text) == (has_module, has_module)
     request = Request(scope | {"path_params": {"name": "m", "verb": "promote"}}, request.receive)
     if has_module:
-        with pytest.raises(Refused, match="farmctl promote m"):
+        with raises_kind(MIRROR_HAS_MODULE, mirror="m"):
             asyncio.run(mirrors._post_command(request))
 
 

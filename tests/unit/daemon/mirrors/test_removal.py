@@ -12,12 +12,13 @@ import pytest
 from farmd.base.errors import KernelError, Refused
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
+from farmd.findings.catalogue.directories import MIRROR_STAYS_MOUNTED, MOUNT_IN_FOLDER
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.datapath import covers, kernel_mounts, removal
 from farmd.mirror.datapath.mount_places import BACKING
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.writing import until
+from tests.raising import raises_variant
 
 LINE = "36 1 0:30 / {} rw - ext4 /dev/vda rw\n"
 
@@ -41,8 +42,9 @@ def folder(tmp_path: Path) -> Path:
 def test_what_cannot_be_unmounted_stops_the_removal(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(covers, "mounted_in", lambda _: [folder / BACKING])
     monkeypatch.setattr(kernel_mounts, "_unmount", lambda *_: 1)  # as the kernel refuses it
-    with pytest.raises(KernelError, match="backing cannot be unmounted"):
+    with raises_variant(MIRROR_STAYS_MOUNTED, mirror="m") as caught:
         removal.remove(folder)
+    assert str(folder / BACKING) in caught.value.values["places"]
     assert (folder / BACKING / "file").exists()
     assert (folder / FILE).exists()
 

@@ -29,6 +29,17 @@ from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
+from farmd.findings.catalogue.module_commands import (
+    MODULE_IS_STOPPED,
+    PROMOTION_BESIDE_SILENT_PEER,
+    PROMOTION_WITHOUT_LEASE,
+    PROMOTION_WITHOUT_TIEBREAKER,
+    SWITCHOVER_CANNOT_START,
+    SWITCHOVER_FIREWALL,
+    SWITCHOVER_MIRROR_PORT,
+    SWITCHOVER_STANDBY_AWAY,
+    SWITCHOVER_STANDBY_STOPPED,
+)
 from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.nodes import NodeId
@@ -37,6 +48,7 @@ from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.takeover import CopyRole, PairState
+from tests.raising import raises_kind, raises_variant
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
 from tests.unit.fake_agent import FakeAgent
@@ -156,7 +168,7 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(
     told = [(one.kind.code, one.kind.severity, one.values["peer"]) for one in module.findings()]
     assert told == [("standby-stopped", "error", "node2")] * bool(there)
     if there:
-        with pytest.raises(Refused, match="stopped on node2"):
+        with raises_kind(SWITCHOVER_STANDBY_STOPPED, peer="node2"):
             asyncio.run(module.swap())
 
 
@@ -169,7 +181,7 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
 
-    with pytest.raises(Refused, match=f"could not start on node2: {said}") if said else nullcontext():
+    with raises_kind(SWITCHOVER_CANNOT_START, peer="node2", cause=said) if said else nullcontext():
         asyncio.run(module.swap())
     assert module._shall_leave is not bool(said)
 
@@ -457,7 +469,7 @@ def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> No
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:
     mirrors = FakeAgent()
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
-    with pytest.raises(Refused, match="node2 does not answer"):
+    with raises_kind(SWITCHOVER_STANDBY_AWAY, peer="node2"):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())
 
 
@@ -610,12 +622,14 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
     monkeypatch.setattr(module.readiness, "_check", AsyncMock())
     set_fault(reason)
-    with pytest.raises(Refused, match=f"node2.*: {reason}. The module stays here"):
+    with raises_variant(SWITCHOVER_FIREWALL if "firewall" in reason else SWITCHOVER_CANNOT_START) as caught:
         asyncio.run(module.swap())
+    assert caught.value.values["cause"].endswith(reason)
+    assert "node2" in caught.value.values.get("peer", caught.value.values["cause"])
     set_fault("")
     mirrors.status.return_value |= {"peer": STATUS["peer"] | {"address": "192.0.2.7:7800"}}
     monkeypatch.setattr("farmd.daemon.modules.readiness.refusal", knock := AsyncMock(return_value=TimeoutError()))
-    with pytest.raises(Refused, match=r"node2 does not reach the mirror's port 192\.0\.2\.7:7800"):
+    with raises_variant(SWITCHOVER_MIRROR_PORT, peer="node2", place="192.0.2.7:7800"):
         asyncio.run(module.swap())
     knock.return_value = None
     asyncio.run(module.swap())
@@ -626,7 +640,7 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
     host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
-    with pytest.raises(Refused, match=r"stopped on node1.*module start db"):
+    with raises_variant(MODULE_IS_STOPPED, module="db", me="node1"):
         asyncio.run(host.command("db", "prim", ""))
     keeper.machine.wanted = True
     host._engine = AsyncMock(report=AsyncMock(return_value=farms.report(farms.view())))
@@ -653,11 +667,13 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
     assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
 
 
-@pytest.mark.parametrize(("has_lease", "cause"), [(False, "has no lease"), (True, "third vote cannot be asked")])
-def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, cause: str) -> None:
+@pytest.mark.parametrize(
+    ("has_lease", "kind"), [(False, PROMOTION_WITHOUT_LEASE), (True, PROMOTION_WITHOUT_TIEBREAKER)]
+)
+def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, kind) -> None:
     mirrors = FakeAgent()
     mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
-    with pytest.raises(Refused, match=cause):
+    with raises_variant(kind):
         asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).readiness.refuse_second_primary(has_lease=has_lease))
 
 
@@ -665,7 +681,7 @@ def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
     nodes = AsyncMock(call=AsyncMock(side_effect=Refused("node2", "it is silent", "Wait")))
     fitness = module_with(FakeAgent(), MagicMock(), AsyncMock(), nodes).readiness
     asyncio.run(fitness.refuse_second_primary(has_lease=True))
-    with pytest.raises(Refused, match="has the module's clients"):
+    with raises_variant(PROMOTION_BESIDE_SILENT_PEER):
         asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))
 
 

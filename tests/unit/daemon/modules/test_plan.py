@@ -17,7 +17,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from farmd.base.errors import BadRequest, PeerError, Refused
+from farmd.base.errors import PeerError
 from farmd.client import Answer
 from farmd.config.farm.values import Member
 from farmd.config.mirror import reader
@@ -25,9 +25,17 @@ from farmd.config.module.folder import load_any
 from farmd.daemon.changes.startup import examine
 from farmd.daemon.modules import plan
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.changes import ALREADY_MIRRORED
+from farmd.findings.catalogue.module_commands import (
+    IMAGE_TOO_LARGE,
+    IMAGE_TOO_SMALL,
+    INVALID_STANDBY,
+    MIRROR_PORT_CLOSED,
+)
 from farmd.host import datafolders
 from farmd.model.answers import DirectoriesData
 from farmd.model.nodes import Role
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 
 GB = 10**9
@@ -102,15 +110,20 @@ def test_the_other_copy_of_a_removed_mirror_is_not_overwritten_unasked(
 
 @pytest.mark.parametrize(
     ("open_ports", "refused"),
-    [({4807, 4808, 7800}, ""), ({4807, 7800}, "4808 of "), ({4807, 4808}, "7800 of node2"), (set(), "")],
+    [
+        ({4807, 4808, 7800}, []),
+        ({4807, 7800}, ["4808 of node2", "4808 of node3"]),
+        ({4807, 4808}, ["7800 of node2"]),
+        (set(), []),
+    ],
     ids=["open", "registers", "mirror", "the others are off"],
 )
-def test_a_closed_port_is_noticed_first(monkeypatch: pytest.MonkeyPatch, open_ports: set[int], refused: str) -> None:
+def test_a_closed_port_is_noticed_first(monkeypatch: pytest.MonkeyPatch, open_ports: set[int], refused) -> None:
     async def lets_through(member: Member, port: int) -> bool:
         return port in open_ports
 
     monkeypatch.setattr(plan, "_lets_through", lets_through)
-    with pytest.raises(Refused, match=refused) if refused else nullcontext():
+    with raises_kind(MIRROR_PORT_CLOSED, ports=refused) if refused else nullcontext():
         asyncio.run(plan.refuse_closed_ports(farms.config(), "node2", 7800))
 
 
@@ -136,11 +149,12 @@ def test_directories_are_weighed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("image", "cause"), [("100000T", "cannot hold such a file"), ("55M", "at least 258M"), ("258M", "")]
+    ("image", "kind", "values"),
+    [("100000T", IMAGE_TOO_LARGE, {}), ("55M", IMAGE_TOO_SMALL, {"least_mb": 258}), ("258M", None, {})],
 )
-def test_an_image_fits_on_the_disk_and_leaves_its_data_room(tmp_path: Path, image: str, cause: str) -> None:
+def test_an_image_fits_on_the_disk_and_leaves_its_data_room(tmp_path: Path, image: str, kind, values) -> None:
     (tmp_path / "table").write_bytes(os.urandom(1 << 20))
-    with pytest.raises(Refused, match=cause) if cause else nullcontext():
+    with raises_variant(kind, **values) if kind else nullcontext():
         asyncio.run(plan.refuse_unfit_image(image, str(tmp_path)))
     assert os.listdir(tmp_path) == ["table"]
 
@@ -168,12 +182,12 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
     reader.save(tmp_path / "mirrors/old", mirror)
 
     found = examine(replace(config, state_dir=tmp_path, modules=(load_any(folder),)), keeps_farmd_out=False)
-    assert any("`farmctl mirror remove old` on both" in one.next_step for one in found) == is_refused
+    assert any(ALREADY_MIRRORED.matches(one) and one.values["mirror"] == "old" for one in found) == is_refused
     assert not any("is the same as" in one.cause for one in found)
 
 
 def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> None:
     *nodes, third = farms.config().members
     config = replace(farms.config(), members=(*nodes, replace(third, role=Role.WITNESS)))
-    with pytest.raises(BadRequest, match=r"a witness only votes.*Name node2"):
+    with raises_kind(INVALID_STANDBY, cause="a witness only votes, and keeps no copy", remedy="Name node2"):
         asyncio.run(plan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock()))

@@ -18,14 +18,20 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd.base.errors import Refused
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.modules.readiness import PairReadiness, whose
-from farmd.findings.catalogue.modules import STANDBY_LACKS_OWNER, STANDBY_LACKS_USER, STANDBY_USER_DIFFERS
+from farmd.findings.catalogue.modules import (
+    DATA_NOT_MIRRORED,
+    SETTINGS_INVALID,
+    STANDBY_LACKS_OWNER,
+    STANDBY_LACKS_USER,
+    STANDBY_USER_DIFFERS,
+)
 from farmd.host import datafolders, systemd
 from farmd.model.rules import Protocol
 from farmd.modules import catalogue
 from farmd.modules.takeover import CopyRole
+from tests.raising import raises_kind
 
 
 @pytest.mark.parametrize(
@@ -138,7 +144,7 @@ def test_data_outside_of_the_mirror_are_an_error_and_keep_the_module_where_they_
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairReadiness(config, AsyncMock(), nodes, "node2", Mock())
 
-    with pytest.raises(Refused, match="node2 gets no copy") if has_data else nullcontext():
+    with raises_kind(DATA_NOT_MIRRORED, standby="node2") if has_data else nullcontext():
         asyncio.run(fitness.refuse_unfit_peer())
 
     assert fitness.finding is not None
@@ -175,7 +181,7 @@ def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: p
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairReadiness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
 
-    with pytest.raises(Refused, match="would not start again: line 9"):
+    with raises_kind(SETTINGS_INVALID, mistakes="line 9"):
         asyncio.run(fitness.refuse_unfit_peer())
     assert (fitness.finding and fitness.finding.kind.severity) == "error"
 

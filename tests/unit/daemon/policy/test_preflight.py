@@ -16,9 +16,18 @@ from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.policy.preflight import check_drain, check_leave
 from farmd.daemon.policy.snapshot import Snapshot
+from farmd.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
+from farmd.findings.catalogue.member_commands import (
+    LAST_NODE,
+    LAST_NODE_AWAY,
+    LAST_NODE_LEAVES,
+    TIEBREAKER_NEEDED,
+    WOULD_LOSE_QUORUM,
+)
 from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES
@@ -42,7 +51,7 @@ def test_a_configuration_may_not_give_the_last_serving_node_the_weight_0() -> No
     after = replace(FARM, weights=tuple({**weights, ONE: 0} for weights in FARM.weights))
     check_served(FARM, after, farms.view(drained=frozenset({TWO})))
     check_served(FARM, after, farms.view(drained=frozenset(farms.NODES)))  # Nobody serves before it, either.
-    with pytest.raises(Refused, match="no node would serve group"):
+    with raises_kind(CHANGE_UNSERVES_GROUP):
         check_served(FARM, after, farms.view(drained=frozenset({TWO, THREE})))
 
 
@@ -53,7 +62,7 @@ def test_the_last_serving_node_stays_a_node(first: tuple[Member, ...]) -> None:
     check_served(FARM, after, farms.view(drained=frozenset({TWO})))
     weightless = replace(farms.view(), weights=(weights_table({ONE: 100}),) * 2)
     for view in (farms.view(drained=frozenset({TWO, THREE})), weightless):
-        with pytest.raises(Refused, match="no node would serve group"):
+        with raises_kind(CHANGE_UNSERVES_GROUP):
             check_served(FARM, after, view)
 
 
@@ -85,8 +94,9 @@ def test_the_last_server_may_not_go() -> None:
     report = seen({})
     assert report.view is not None
     only = replace(report.view, weights=(weights_table({ONE: 100}),) * 2)
-    with pytest.raises(Refused, match=r"no other node would serve group default.*weight NODE 100 --group default"):
+    with raises_variant(LAST_NODE_LEAVES, group="default") as caught:
         check_leave(Snapshot(FARM, replace(report, view=only)))
+    assert "weight NODE 100 --group default" in caught.value.values["remedy"]
 
 
 def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
@@ -98,7 +108,7 @@ def test_drained_servers_take_the_clients_of_the_last_one_that_leaves() -> None:
 def test_two_of_the_profile_available_part_in_peace() -> None:
     farm = replace(FARM, profile=Profile.AVAILABLE, voters=frozenset({ONE, TWO}), members=FARM.members[:2])
     check_leave(Snapshot(farm, report := replace(seen({}), peers=seen({}).peers[:2])))
-    with pytest.raises(Refused, match="the gateway does not answer, so the other server could not go on alone"):
+    with raises_variant(TIEBREAKER_NEEDED, unreachable="the gateway does not answer"):
         check_leave(Snapshot(farm, report), unreachable="the gateway does not answer")
 
 
@@ -116,7 +126,7 @@ def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -
         peers = tuple(replace(peer, leased=peer.id == leased) for peer in report.peers)
         return replace(report, deadline_ns=0, peers=peers)
 
-    with pytest.raises(Refused, match="1 of 3 voters would stay"):
+    with raises_variant(WOULD_LOSE_QUORUM, staying=1, voters=3):
         check_leave(Snapshot(FARM, without_lease({THREE: MemberState.FAILED}, leased=TWO)))
     check_leave(Snapshot(FARM, without_lease({}, leased=TWO)))
     check_leave(Snapshot(FARM, without_lease({THREE: MemberState.FAILED}, leased=THREE)))  # Its last word is old.
@@ -125,7 +135,7 @@ def test_a_voter_without_a_lease_stays_while_another_node_serves_by_its_vote() -
 def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> None:
     away = {TWO: MemberState.FAILED, THREE: MemberState.FAILED}
     last = seen(away, drained=frozenset({ONE, TWO}))
-    with pytest.raises(Refused, match="drained nodes serve group default in its place"):
+    with raises_variant(LAST_NODE_AWAY, group="default"):
         check_drain(Snapshot(FARM, last), FARM.members[2])
     check_drain(Snapshot(FARM, seen(away)), FARM.members[2])
 
@@ -145,7 +155,8 @@ def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> 
 def test_a_refusal_names_what_hinders_the_other_nodes(why: Unavailability, step: str) -> None:
     report = farms.report(replace(farms.view(), hindered=(frozenset({TWO, THREE}), frozenset())))
     peers = tuple(peer if peer.id == ONE else replace(peer, hindered=(why,)) for peer in report.peers)
-    with pytest.raises(Refused, match=step):
+    with raises_variant(LAST_NODE) as drain:
         check_drain(Snapshot(FARM, replace(report, peers=peers)), FARM.me)
-    with pytest.raises(Refused, match=step):
+    with raises_variant(LAST_NODE_LEAVES) as leave:
         check_leave(Snapshot(FARM, replace(report, peers=peers)))
+    assert all(step in caught.value.values["remedy"] for caught in (drain, leave))

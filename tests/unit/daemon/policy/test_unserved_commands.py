@@ -22,12 +22,22 @@ from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.membership.gateway import GatewayMonitor
 from farmd.daemon.policy.preflight import check_drain
 from farmd.daemon.policy.snapshot import Snapshot
+from farmd.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
+from farmd.findings.catalogue.member_commands import (
+    LAST_NODE,
+    LAST_UNDRAINED_NODE,
+    ONLY_DRAINED_WEIGHTS,
+    TIEBREAKER_NEEDED,
+    TIEBREAKER_UNUSABLE,
+    UNSERVED_AFTER_UNDO,
+)
 from farmd.joining import farm_text
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import Group
 from farmd.model.view import Departures, View, weights_table
 from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
+from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.daemon.membership.test_commands import backend_of
@@ -75,7 +85,7 @@ def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(
         "farmd.daemon.runtime.store_check.open_store", lambda *_: next(good, FolderStore(tmp_path / "shut"))
     )
-    with pytest.raises(Refused, match="cannot use it"):
+    with raises_kind(TIEBREAKER_UNUSABLE):
         asyncio.run(cluster.change("node0", replace(voted, keys={**voted.keys, CREDENTIALS: "id: x\n"}), "ops", "typo"))
     asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "this needs no store"))
 
@@ -89,7 +99,8 @@ def test_one_of_two_stays_if_the_other_says_that_it_could_not_go_on(config: Farm
     if config.third_vote:
         troubled = {"problems": [], "third_vote": [{"answers": False}]}
     call = AsyncMock(return_value=MagicMock(data=troubled))
-    with pytest.raises(Refused, match=r"for node2, the (gateway 10\.77\.0\.1|store of the third vote) does not answer"):
+    missed = "store of the third vote" if config.third_vote else "gateway 10.77.0.1"
+    with raises_variant(TIEBREAKER_NEEDED, unreachable=f"for node2, the {missed} does not answer"):
         leave(report, config, call)
 
     leave(report, config, call, force=True)
@@ -105,7 +116,7 @@ def test_a_served_port_may_not_move_to_a_group_that_nobody_serves() -> None:
     moved = replace(spare, rules=(replace(FARM.rules[0], name="renamed", group=2), *FARM.rules[1:]))
     with_spare = replace(view, weights=(*view.weights, weights_table(drained_only)))
     for now, its_view in ((FARM, view), (spare, with_spare)):
-        with pytest.raises(Refused, match="no node would serve group new"):
+        with raises_kind(CHANGE_UNSERVES_GROUP, group="new"):
             check_served(now, moved, its_view)
 
     check_served(FARM, moved, farms.view(drained=frozenset({ONE})))
@@ -115,7 +126,7 @@ def test_a_served_port_may_not_move_to_a_group_that_nobody_serves() -> None:
 
 def test_a_leave_must_leave_a_node_that_serves_after_the_undo(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.membership.leave.after_undo", lambda _: ONLY_ONE)
-    with pytest.raises(Refused, match=r"farmd undoes it\. Then no node would serve group default"):
+    with raises_kind(UNSERVED_AFTER_UNDO, group="default"):
         leave(seen({}), FARM)
     leave(seen({}), FARM, force=True)
     leave(seen({}), replace(FARM, me=FARM.members[TWO]))
@@ -164,7 +175,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
         backend, _ = backend_of(farms.report(view), AsyncMock())
         asyncio.run(backend.set_weight(node, weight, None))
 
-    with pytest.raises(Refused, match=r"no node would serve group default.*farmctl undrain node2"):
+    with raises_variant(ONLY_DRAINED_WEIGHTS, node="node2", group="default"):
         weigh(weighted({ONE: 100}, ONE, TWO), "node2", 100)
     weigh(weighted({ONE: 100}, ONE, TWO), "node3", 100)
     weigh(weighted({ONE: 100, TWO: 100}, ONE, TWO), "node2", 50)  # Nobody serves before it, either.
@@ -174,7 +185,7 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
 def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
-    with pytest.raises(Refused, match="no other node would serve group default"):
+    with raises_variant(LAST_NODE, group="default"):
         asyncio.run(backend.set_weight("node3", 0, None))
 
 
@@ -190,7 +201,7 @@ def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is
 
 def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:
     view = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, THREE), hindered=(frozenset({TWO}),) * 2)
-    with pytest.raises(Refused, match="only drained nodes could serve group default"):
+    with raises_variant(LAST_UNDRAINED_NODE, group="default"):
         check_drain(Snapshot(FARM, farms.report(view)), FARM.me)
     check_drain(Snapshot(FARM, farms.report(replace(view, hindered=()))), FARM.me)
 

@@ -10,17 +10,18 @@ from typing import Any
 
 import pytest
 
-from farmd.base.errors import TimedOut
 from farmd.cli.cluster import configuration
 from farmd.cli.report.status import _facts
 from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
 from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
+from farmd.findings.catalogue.operations import VOTERS_LATE
 from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import VoterSet
 from tests.health import unhealthy
+from tests.raising import raises_variant
 from tests.unit import farms
 
 NOW_NS = 10**12 - 4 * 10**8
@@ -100,8 +101,9 @@ def test_apply_says_in_force_only_when_the_voters_are(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     stuck = shown(report({0}, late=(2,), for_s=0))
-    with pytest.raises(TimedOut, match=r"use revision 2, but .* not been written on node3.* say on node3"):
+    with raises_variant(VOTERS_LATE, achieved="the servers use revision 2") as caught:
         apply(monkeypatch, stuck)
+    assert all("on node3" in caught.value.values[part] for part in ("cause", "remedy"))
     assert "in force" not in capsys.readouterr().out
 
     apply(monkeypatch, stuck, stuck, shown(report({0, 1, 2})))
