@@ -36,7 +36,6 @@ from farmd.daemon.changes.requests import (
 from farmd.daemon.changes.revision_check import check_revision, check_undo
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.warnings import (
-    ChangeWarning,
     node_warnings,
     paragraphs,
     undo_warnings,
@@ -283,6 +282,7 @@ class ConfigurationRoutes(Controller):
         warned = await asyncio.to_thread(self._warnings, newest.files, files, view)
         changes = diff + paragraphs(warned)
         more: dict[str, Any] = {"diff": diff, "warnings": [one.text for one in warned]}
+        more["findings"] = [one.as_problem() for one in warned]
         more |= {"files": edited(newest.files, files), "differing": await self._differing()}
         own = paragraphs(node_warnings(self._config, after, is_applied=bool(changes))).strip()
         return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
@@ -302,7 +302,7 @@ class ConfigurationRoutes(Controller):
         """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
         return difference(old, new) + paragraphs(self._warnings(old, new, view))
 
-    def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[ChangeWarning]:
+    def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[Finding]:
         after, before = (parse_here(files, self._coordinator.farm_toml) for files in (new, old))
         return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 

@@ -4,67 +4,70 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
 
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm.values import Delivery, FarmConfig, given_up
 from farmd.daemon.policy.voters import too_few_votes
+from farmd.findings.catalogue.changes import (
+    DELIVERY_NEEDS_BALANCER,
+    DELIVERY_NEEDS_FLOODING,
+    DRAIN_DEADLINE_SHORTER,
+    NEW_PORT_MAY_STOP_FARM,
+    NEW_PORT_MAY_WAIT,
+    NEW_VIP_NEEDS_ROUTER,
+    NODE_TABLE_APPLIED,
+    NODE_TABLE_NOT_IN_FORCE,
+    NODES_LEAVE,
+    NODES_REJOIN,
+    OLD_STORE_NEEDED,
+    SERVICE_DROPPED,
+    SERVING_ENDS,
+    UNDO_DROPS_RELOADS,
+    UNDO_KEEPS_MEMBERS,
+    WEIGHTS_REPLACED,
+)
 from farmd.findings.catalogue.members import ONE_VOTER
+from farmd.findings.catalogue.timing import TIMING_SHORTER
+from farmd.findings.finding import Finding
 from farmd.joining import founding
 from farmd.model.view import View
-from farmd.revisions.files import MEMBERS_STAY, ClusterFiles
+from farmd.revisions.files import ClusterFiles
 
 
-class ChangeWarning(NamedTuple):
-    """One consequence of a change."""
-
-    text: str
-    advice: str = ""
-    """For people who use farmctl."""
+def paragraphs(found: Iterable[Finding]) -> str:
+    """For the end of a text: each warning begins with an empty line, and its remedy with a new line."""
+    return "".join("\n\n" + "\n".join(filter(None, (one.text, one.remedy))) for one in found)
 
 
-def paragraphs(found: Iterable[ChangeWarning]) -> str:
-    """For the end of a text: each warning begins with an empty line."""
-    return "".join("\n\n" + "\n".join(filter(None, one)) for one in found)
-
-
-def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[ChangeWarning]:
+def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     """The warnings that `farmctl diff`, `apply` and `reload` share."""
     yield from delivery_warnings(before, after)
     yield from services_warnings(before, after)
+    again = needing_new_engine(before, after)
     if after.port != before.port:
-        fate = "the farm may stop serving" if needing_new_engine(before, after) else "this change waits"
-        yield ChangeWarning(f"If a firewall blocks UDP port {after.port} between the servers, {fate}")
+        yield (NEW_PORT_MAY_STOP_FARM if again else NEW_PORT_MAY_WAIT)(port=after.port)
     if has_third_vote(before) and after.third_vote != before.third_vote:
-        yield ChangeWarning(
-            "Keep the old store running until this change is in force. That needs both servers in the farm"
-        )
+        yield OLD_STORE_NEEDED()
     if (few := too_few_votes(after)) and ONE_VOTER.matches(few) and few != too_few_votes(before):
-        yield ChangeWarning(f"Warning: {few.text}", few.remedy)
-    if again := needing_new_engine(before, after):
-        names = ", ".join(again)
-        yield ChangeWarning(f"These nodes leave the farm and join again, so their connections are reset: {names}")
+        yield few.variant(text=f"Warning: {few.kind.text}")
+    if again:
+        yield NODES_REJOIN(nodes=again)
+    if after.timing.longest_pause_ns < before.timing.longest_pause_ns:
+        yield TIMING_SHORTER(kept_ms=after.timing.longest_pause_ns // 1_000_000)
     if after.filters and after.drain_deadline_s < before.drain_deadline_s:
-        yield ChangeWarning(
-            f"Warning: every node resets the connections of moved clients {after.drain_deadline_s:g} s after "
-            "its last move. That move may be past already, so connections may be reset within seconds",
-            "`farmctl status` shows how many connections of moved clients each node still serves",
-        )
+        yield DRAIN_DEADLINE_SHORTER(deadline_s=after.drain_deadline_s)
     added = [vip for vip in after.vips if vip not in before.vips and after.filters]
-    if far := [str(vip) for vip in added if not founding.is_beside(vip)]:
-        yield ChangeWarning(f"This server is in no network with {', '.join(far)}: clients need a router to reach it")
+    if far := [vip for vip in added if not founding.is_beside(vip)]:
+        yield NEW_VIP_NEEDS_ROUTER(vips=far)
     stay = {member.id for member in after.members}
     if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:
-        yield ChangeWarning(
-            f"These nodes leave the farm at once, so their connections are reset: {', '.join(gone)}",
-            "`farmctl remove NODE` lets the connections end first",
-        )
+        yield NODES_LEAVE(nodes=gone)
     if ended := given_up(before, after):
-        yield ChangeWarning(f"Nobody will serve this any more, and its connections end: {', '.join(ended)}")
+        yield SERVING_ENDS(ended=ended)
 
 
-def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> Iterator[ChangeWarning]:
+def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> Iterator[Finding]:
     """Names the weights that only `view` has, and that `after` replaces. `view` uses the configuration `now`."""
     if view is None:
         return
@@ -76,55 +79,41 @@ def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> I
             if written not in (weight, wanted.get(group.name, {}).get(node.id)):
                 commands.append(f"  farmctl weight {node.name} {weight} --group {group.name}")
     if commands:
-        text = "This replaces weights from `farmctl weight`. No undo restores them; these commands do:"
-        yield ChangeWarning(text, "\n".join(commands))
+        yield WEIGHTS_REPLACED(commands="\n".join(commands))
 
 
-def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> Iterator[ChangeWarning]:
+def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> Iterator[Finding]:
     """Names the edited keys of `[node]`: the diff of the shared files omits that table.
 
     `is_applied`: a new revision restarts farmd, which puts the edit in force.
     A new name shows in its `[[member]]`, and `check_attachment` refuses the other keys.
     """
     keys = [key for key in ("interfaces", "api_socket", "state_dir") if getattr(now, key) != getattr(after, key)]
-    fate = "That comes into force with this change, and no undo takes it back" if is_applied else "That is not in force"
     if keys:
-        yield ChangeWarning(
-            f"[node] has changed on {now.me.name}: {', '.join(keys)}. {fate}",
-            "`farmctl reload` on that server is the command for a change of [node]",
-        )
+        yield (NODE_TABLE_APPLIED if is_applied else NODE_TABLE_NOT_IN_FORCE)(me=now.me.name, keys=keys)
 
 
-def undo_warnings(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) -> Iterator[ChangeWarning]:
+def undo_warnings(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) -> Iterator[Finding]:
     """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision."""
     if new.undone_to(applied).farm_toml != applied.farm_toml:
-        yield ChangeWarning(MEMBERS_STAY)
+        yield UNDO_KEEPS_MEMBERS()
     if basis != applied:
-        yield ChangeWarning(
-            "If nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied"
-        )
+        yield UNDO_DROPS_RELOADS()
 
 
-def services_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[ChangeWarning]:
+def services_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     """One for each service that a module loses."""
     kept = {one.name: one.services for one in after.modules}
     for module in (one for one in before.modules if one.name in kept):
         for unit in (one for one in module.services if one not in kept[module.name]):
-            yield ChangeWarning(f"farmd stops the service {unit}: module {module.name} no longer names it")
+            yield SERVICE_DROPPED(unit=unit, module=module.name)
 
 
-def delivery_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[ChangeWarning]:
+def delivery_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     """For a change to a delivery that needs a switch or a balancer."""
     if after.delivery in (before.delivery, Delivery.DIRECTED):
         return
     if after.delivery is Delivery.EXTERNAL:
-        yield ChangeWarning(
-            'With delivery "external" clients get no answer unless a load balancer brings them to the nodes',
-            "`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself",
-        )
+        yield DELIVERY_NEEDS_BALANCER()
     else:
-        yield ChangeWarning(
-            f'With delivery "{after.delivery}" clients get no answer unless the switch brings each frame to all nodes',
-            "`farmctl apply --confirm 60` takes the change back by itself; "
-            "`farmctl doctor --flood-test` tests the switch",
-        )
+        yield DELIVERY_NEEDS_FLOODING(delivery=after.delivery)

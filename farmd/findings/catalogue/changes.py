@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why a change of the configuration is refused."""
+"""Why a change of the configuration is refused, and what `diff` and `apply` warn of."""
 
 from farmd.base.errors import BadRequest, KernelError
 from farmd.findings.catalogue.configuration import SAVED_EDIT_REMEDY
-from farmd.findings.finding import refusal
+from farmd.findings.finding import refusal, warning
 
 CHANGE_UNSERVES_GROUP = refusal(
     "change-unserves-group",
@@ -311,4 +311,73 @@ DATA_NODE_AWAY = refusal(
 REPLICA_NODE_AWAY = DATA_NODE_AWAY.variant(
     text="a new mirror needs both of its servers, and {node} does not answer",
     remedy="Bring {node} back, then try again; nothing was changed",
+)
+
+# ---- what a change does beyond its text ----
+
+NEW_PORT_MAY_WAIT = warning(
+    "change-needs-port", "If a firewall blocks UDP port {port} between the servers, this change waits", ""
+)
+NEW_PORT_MAY_STOP_FARM = NEW_PORT_MAY_WAIT.variant(
+    text="If a firewall blocks UDP port {port} between the servers, the farm may stop serving"
+)
+OLD_STORE_NEEDED = warning(
+    "change-needs-old-store",
+    "Keep the old store running until this change is in force. That needs both servers in the farm",
+    "",
+)
+NODES_REJOIN = warning(
+    "change-restarts-engines",
+    "These nodes leave the farm and join again, so their connections are reset: {nodes:,}",
+    "",
+)
+NODES_LEAVE = warning(
+    "change-removes-nodes",
+    "These nodes leave the farm at once, so their connections are reset: {nodes:,}",
+    "`farmctl remove NODE` lets the connections end first",
+)
+DRAIN_DEADLINE_SHORTER = warning(
+    "change-shortens-drain",
+    "Warning: every node resets the connections of moved clients {deadline_s:g} s after its last move. That move may "
+    "be past already, so connections may be reset within seconds",
+    "`farmctl status` shows how many connections of moved clients each node still serves",
+)
+NEW_VIP_NEEDS_ROUTER = warning(
+    "change-needs-router", "This server is in no network with {vips:,}: clients need a router to reach it", ""
+)
+SERVING_ENDS = warning("change-ends-serving", "Nobody will serve this any more, and its connections end: {ended:,}", "")
+WEIGHTS_REPLACED = warning(
+    "change-replaces-weights",
+    "This replaces weights from `farmctl weight`. No undo restores them; these commands do:",
+    "{commands}",
+)
+NODE_TABLE_NOT_IN_FORCE = warning(
+    "node-table-edited",
+    "[node] has changed on {me}: {keys:,}. That is not in force",
+    "`farmctl reload` on that server is the command for a change of [node]",
+)
+NODE_TABLE_APPLIED = NODE_TABLE_NOT_IN_FORCE.variant(
+    text="[node] has changed on {me}: {keys:,}. That comes into force with this change, and no undo takes it back"
+)
+UNDO_KEEPS_MEMBERS = warning(
+    "undo-keeps-members", "The servers keep their new addresses and names, even if nobody confirms this change", ""
+)
+"""The previous release's farmctl looks for this text."""
+UNDO_DROPS_RELOADS = warning(
+    "undo-drops-reloads",
+    "If nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied",
+    "",
+)
+SERVICE_DROPPED = warning(
+    "change-stops-service", "farmd stops the service {unit}: module {module} no longer names it", ""
+)
+DELIVERY_NEEDS_BALANCER = warning(
+    "change-needs-balancer",
+    'With delivery "external" clients get no answer unless a load balancer brings them to the nodes',
+    "`status` cannot tell whether one does. `farmctl apply --confirm 60` takes the change back by itself",
+)
+DELIVERY_NEEDS_FLOODING = warning(
+    "change-needs-flooding",
+    'With delivery "{delivery}" clients get no answer unless the switch brings each frame to all nodes',
+    "`farmctl apply --confirm 60` takes the change back by itself; `farmctl doctor --flood-test` tests the switch",
 )

@@ -23,3 +23,8 @@ PAUSE_OUTLASTS_TIMING = warning(
     "Find what pauses that server, or apply that timing",
     runbook="node-unhealthy",
 )
+TIMING_SHORTER = warning(
+    "change-shortens-timing",
+    "A server that pauses for more than {kept_ms} ms may now be failed over, which resets its connections",
+    "`farmctl doctor` names the longest pauses that the servers have had",
+)

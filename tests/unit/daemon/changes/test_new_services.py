@@ -16,7 +16,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.changes import host_rules
 from farmd.daemon.changes.startup import examine
 from farmd.daemon.changes.warnings import delivery_warnings, paragraphs, services_warnings
-from farmd.findings.catalogue.changes import NO_SUCH_SERVICE
+from farmd.findings.catalogue.changes import DELIVERY_NEEDS_BALANCER, NO_SUCH_SERVICE, SERVICE_DROPPED
 from farmd.host import systemd
 from farmd.model.nodes import Role
 from tests.unit import farms
@@ -70,11 +70,11 @@ def test_a_server_whose_systemd_fails_or_is_silent_does_not_refuse(monkeypatch: 
 
 
 def test_diff_names_the_service_that_a_module_loses() -> None:
-    assert "stops the service nginx" in paragraphs(services_warnings(web("nginx"), web("cron")))
+    assert [*services_warnings(web("nginx"), web("cron"))] == [SERVICE_DROPPED(unit="nginx", module="web")]
     assert paragraphs(services_warnings(web("nginx"), web("nginx"))) == ""
 
 
 def test_diff_says_that_delivery_external_needs_a_load_balancer() -> None:
     external = replace(web("nginx"), delivery=Delivery.EXTERNAL)
-    assert "load balancer" in paragraphs(delivery_warnings(web("nginx"), external))
+    assert [*delivery_warnings(web("nginx"), external)] == [DELIVERY_NEEDS_BALANCER()]
     assert paragraphs(delivery_warnings(external, external)) == ""

@@ -14,6 +14,7 @@ import pytest
 
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.config.farm.values import Timing
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.changes.former_ports import note_ports
 from farmd.daemon.changes.requests import ChangeBody
@@ -22,13 +23,16 @@ from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, w
 from farmd.findings.catalogue.changes import (
     CHANGE_ENDS_MIRROR,
     CONFIRMED_TOO_LATE,
+    DRAIN_DEADLINE_SHORTER,
     EDIT_NOT_APPLIED,
     MEMBER_WAS_REMOVED,
+    NEW_PORT_MAY_WAIT,
     PORT_CHANGE_WAITS,
     PORT_UNTESTED,
     ROLLBACK_ENDS_MIRROR,
     ROLLBACK_REVIVES_MIRROR,
     UNDO_ENDS_MIRROR,
+    UNDO_KEEPS_MEMBERS,
     UNDO_OF_NAMES,
 )
 from farmd.findings.catalogue.revisions import (
@@ -37,6 +41,7 @@ from farmd.findings.catalogue.revisions import (
     MODULE_ROLLBACK_REVIVES_MIRROR,
     REVISION_TAKEN_BACK,
 )
+from farmd.findings.catalogue.timing import TIMING_SHORTER
 from farmd.findings.catalogue.traffic import TWO_DATABASES
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.nodes import NodeId
@@ -112,7 +117,7 @@ def test_an_undo_keeps_a_new_address_and_nothing_else(tmp_path: Path, more: tupl
     moved = old.files.farm_toml.replace("192.0.2.12", "192.0.2.22")
     new = old.next(replace(old.files, farm_toml=moved.replace(*more)), "", "ops", "a test", 60)
     assert new.taken_back(old).files.farm_toml == moved
-    assert "keep their new addresses" in paragraphs(undo_warnings(old.files, old.files, new.files))
+    assert UNDO_KEEPS_MEMBERS() in undo_warnings(old.files, old.files, new.files)
     check_undo(old.files, new.files, keeper.farm_toml)
 
 
@@ -134,7 +139,7 @@ def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Pat
     keeper = Cluster(tmp_path).keepers["node0"]
     old = keeper.newest().files
     text = old.farm_toml.replace("node1", "web1").replace("number = 1", "number = 7")
-    assert "and names" in paragraphs(undo_warnings(old, old, replace(old, farm_toml=text)))
+    assert UNDO_KEEPS_MEMBERS() in undo_warnings(old, old, replace(old, farm_toml=text))
     check_undo(old, replace(old, farm_toml=text), keeper.farm_toml)
     with raises_variant(UNDO_OF_NAMES, new="web1", old="node1"):
         check_undo(old, replace(old, farm_toml=text.replace("192.0.2.12", "192.0.2.22")), keeper.farm_toml)
@@ -157,7 +162,7 @@ def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
 
 def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
     now = farms.config()
-    assert "If a firewall blocks UDP port 4900" in paragraphs(warnings(now, replace(now, port=4900)))
+    assert NEW_PORT_MAY_WAIT(port=4900) in warnings(now, replace(now, port=4900))
     assert not paragraphs(warnings(now, now))
 
 
@@ -424,5 +429,11 @@ def test_a_second_rollback_does_not_bring_an_unconfirmed_change_back(waiting: Cl
 
 def test_a_shorter_drain_deadline_is_warned_of() -> None:
     long, short = farms.config(), replace(farms.config(), drain_deadline_s=5)
-    assert "may be reset within seconds" in paragraphs(warnings(long, short))
+    assert DRAIN_DEADLINE_SHORTER(deadline_s=short.drain_deadline_s) in warnings(long, short)
     assert not paragraphs(warnings(short, long))
+
+
+def test_a_timing_that_outlasts_shorter_pauses_draws_a_warning() -> None:
+    slow, fast = (replace(farms.config(), timing=Timing.of_ms(*one)) for one in ((100, 1000), (20, 200)))
+    assert TIMING_SHORTER(kept_ms=120) in warnings(slow, fast)
+    assert not any(map(TIMING_SHORTER.matches, [*warnings(fast, slow), *warnings(fast, fast)]))
