@@ -22,7 +22,7 @@ from farmd.findings.catalogue.operations import (
     VOTERS_LATE,
 )
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
-from farmd.findings.legacy import is_confirmation
+from farmd.findings.legacy import is_confirmation, kept_by_undo
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
@@ -216,16 +216,16 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
     if not newest["confirm_s"]:
         return "nothing that the servers share has changed, so there is nothing to confirm"
     left_s = now.get("confirm_left_s", newest["confirm_s"])  # An older farmd does not send this key.
-    return f"in force; {_undoing(difference, max(0, math.floor(left_s or 0)))}"
+    kept = now["kept_by_undo"] if "kept_by_undo" in now else kept_by_undo(difference)
+    return f"in force; {_undoing(kept, max(0, math.floor(left_s or 0)))}"
 
 
-def _undoing(difference: str, left_s: int) -> str:
-    """The sentence that says what farmd undoes if nobody confirms the change."""
-    from farmd.revisions.files import KEYS, MEMBERS_STAY
+def _undoing(kept: Sequence[str], left_s: int) -> str:
+    """Say what farmd undoes if nobody confirms. `kept`: the files that it does not restore in full."""
+    from farmd.revisions.files import FARM_TOML, KEYS
 
-    lines = difference.splitlines()
-    stay = [name for name in KEYS if f"{name}: changed" in lines]
-    stay += ["server addresses", "server names"] * (MEMBERS_STAY in lines)
+    stay = [name for name in KEYS if name in kept]
+    stay += ["server addresses", "server names"] * (FARM_TOML in kept)
     what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
     return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
 

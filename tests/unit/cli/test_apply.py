@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl apply` while farmd starts again."""
+"""`farmctl apply` while farmd starts again, and what it says of the undo."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 from farmd.cli.main import run
 from farmd.cli.output import envelope
 from farmd.client import Client
+from farmd.revisions.files import MEMBERS_STAY
 
 CHANGES = "+ port = 81\n\nNobody will serve this any more"
 
@@ -47,3 +48,31 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
     assert (number, "no HTTP" in said.err) == (5, False)
     assert said.err.count(CHANGES) == 1
     assert ("unless you run `farmctl confirm`" in said.out) == bool(confirm_s)
+
+
+@pytest.mark.parametrize(
+    ("answer", "difference", "undo"),
+    [
+        ({"kept_by_undo": []}, "farm.key: changed", "it is taken back in 15 s"),
+        ({"kept_by_undo": ["farm.key"]}, "-", "the new farm.key will stay in any case; any other change"),
+        (
+            {"kept_by_undo": ["farm.toml", "modules/db/module.toml"]},
+            "-",
+            "the new server addresses and server names will",
+        ),
+        ({}, "+ port = 81", "it is taken back in 15 s"),
+        ({}, "+ port = 81\nfarm.key: changed", "the new farm.key will stay"),
+        ({}, f"+ port = 81\n\n{MEMBERS_STAY}", "the new server addresses and server names will"),
+    ],
+)
+def test_apply_says_what_its_undo_keeps_also_through_an_older_farmd(monkeypatch, capsys, answer, difference, undo):
+    now = {"revision": {"number": 5, "confirm_s": 60}, "is_in_force": True, "confirm_left_s": 15.5, **answer}
+    answers = {
+        ("POST", "/v1/configuration"): envelope("Change", {"revision": 5, "difference": difference, "text": "-"}),
+        ("GET", "/v1/configuration"): envelope("Configuration", now),
+        ("GET", "/v1/status"): envelope("FarmStatus", {}),
+    }
+    monkeypatch.setattr(Client, "_exchange", lambda _, *call: (200, json.dumps(answers[call[:2]]).encode()))
+
+    assert run(["--socket", "api.sock", "apply", "--confirm", "60"]) == 0
+    assert f"in force; {undo}" in capsys.readouterr().out
