@@ -281,16 +281,20 @@ def test_typer_reads_what_is_not_plain(line: str) -> None:
     assert everyday(line.split()) is None
 
 
-def complete(*words: str, **environment: str) -> list[str]:
-    line = " ".join(["farmctl", *words])
-    asking = {"COMP_WORDS": line, "COMP_CWORD": str(len(words)), "_FARMCTL_COMPLETE": "complete_bash"}
-    return farmctl(**asking, **environment).stdout.split()
+def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, monkeypatch, capsys) -> None:
+    def complete(*words: str, socket: Path = farm.path) -> list[str]:
+        monkeypatch.setenv("_FARMCTL_COMPLETE", "complete_bash")
+        monkeypatch.setenv("COMP_WORDS", " ".join(["farmctl", *words]))
+        monkeypatch.setenv("COMP_CWORD", str(len(words)))
+        monkeypatch.setenv("FARMCTL_SOCKET", str(socket))
+        with contextlib.suppress(SystemExit):
+            run([])
+        return capsys.readouterr().out.split()
 
-
-def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path) -> None:
+    monkeypatch.setattr("farmd.cli.options._COMPLETION_TIMEOUT_S", 30)
     assert complete("dra") == ["drain"]
-    assert complete("drain", "node", FARMCTL_SOCKET=str(farm.path)) == ["node1", "node2", "node3"]
-    assert complete("drain", "node", FARMCTL_SOCKET=str(tmp_path / "none")) == []
+    assert complete("drain", "node") == ["node1", "node2", "node3"]
+    assert complete("drain", "node", socket=tmp_path / "none") == []
 
 
 def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -549,5 +553,5 @@ def test_keygen_makes_a_private_file_once(tmp_path: Path, capsys: pytest.Capture
 @pytest.mark.parametrize("closed", [1, 2])
 def test_a_closed_stream_is_no_failure(closed: int) -> None:
     subprocess.run(
-        ["sh", "-c", f'"$0" -m farmd.cli --help {closed}>&-', sys.executable], check=True, capture_output=True
+        ["sh", "-c", f'"$0" -m farmd.cli drain --help {closed}>&-', sys.executable], check=True, capture_output=True
     )
