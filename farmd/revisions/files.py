@@ -21,8 +21,6 @@ from farmd.config.toml_text import tables
 _OWN_TABLE = re.compile(r"(?ms)^[ \t]*\[[ \t]*node[ \t]*\][^\n]*\n.*?(?=^\s*\[|\Z)")
 
 FARM_TOML, FARM_KEY, AUTHORITY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.pem", "ca.key"
-MEMBERS_STAY = "The servers keep their new addresses and names, even if nobody confirms this change"
-"""A line of the warnings of a change; see `ClusterFiles.undone_to`."""
 KEYS = (FARM_KEY, AUTHORITY, AUTHORITY_KEY, CREDENTIALS)
 
 MemberPairs = list[tuple[Mapping[str, Any], Mapping[str, Any]]]

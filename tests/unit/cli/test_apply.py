@@ -12,9 +12,10 @@ import pytest
 from farmd.cli.main import run
 from farmd.cli.output import envelope
 from farmd.client import Client
-from farmd.revisions.files import MEMBERS_STAY
 
 CHANGES = "+ port = 81\n\nNobody will serve this any more"
+MEMBERS_STAY = "The servers keep their new addresses and names, even if nobody confirms this change"
+"""As 0.4.0 and earlier word it."""
 
 
 @pytest.mark.parametrize("is_made", [False, True], ids=["before the change", "after the change"])
