@@ -37,7 +37,7 @@ class ServiceCheck(ModuleProbe):
         if unit.main_pid and processes.find(unit.main_pid) is None:
             raise ComingBack(f"the main process of {self._unit} has ended")  # systemd does not know it yet.
         if not unit.runs:
-            raise CheckFailed(f"{self._unit} {unit.trouble}")
+            raise CheckFailed(f"{self._unit} {unit.why_not_running}")
         return f"{self._unit} runs{f' as process {unit.main_pid}' if unit.main_pid else ''}"
 
     async def changed(self) -> None:

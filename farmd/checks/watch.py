@@ -52,10 +52,10 @@ async def never_held(_: float) -> bool:
 
 CHECK_TRANSITIONS: Transitions = {
     (BEGIN, ResourceState.INIT): "the check begins",
-    (ResourceState.INIT, ResourceState.UP): "rise good looks",
-    (ResourceState.INIT, ResourceState.DOWN): "fall bad looks",
-    (ResourceState.UP, ResourceState.DOWN): "fall bad looks",
-    (ResourceState.DOWN, ResourceState.UP): "rise good looks",
+    (ResourceState.INIT, ResourceState.UP): "rise good polls",
+    (ResourceState.INIT, ResourceState.DOWN): "fall bad polls",
+    (ResourceState.UP, ResourceState.DOWN): "fall bad polls",
+    (ResourceState.DOWN, ResourceState.UP): "rise good polls",
 }
 """`Steadiness.state`."""
 

@@ -21,7 +21,7 @@ class CommandEnd:
     errors: str
 
     @property
-    def trouble(self) -> str:
+    def failure(self) -> str:
         """Why it failed, in its own words; "" if it did not."""
         return (" ".join(self.errors.split()) or f"exit status {self.status}") if self.status else ""
 

@@ -57,8 +57,8 @@ async def ask(*words: str) -> Any:
     """Run this program and return its answer. Raises FarmError."""
     argv = systemd.unconfined([sys.executable, "-P", "-m", __name__, *words], "farmd looks for data", Path("/"), ())
     end = await command.run(argv, "Name the folders with --directory")
-    if end.trouble:
-        raise FOLDERS_NOT_EXAMINED.error(folders=" ".join(words[1:]), cause=end.trouble)
+    if end.failure:
+        raise FOLDERS_NOT_EXAMINED.error(folders=" ".join(words[1:]), cause=end.failure)
     return json.loads(end.output)
 
 

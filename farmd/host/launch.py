@@ -183,7 +183,7 @@ class SystemdUnits:
         if state.runs or state.active == "activating":
             return None
         said = await systemd.last_line(state.invocation) if state.invocation else ""
-        return said or f"{program.unit} {state.trouble}"
+        return said or f"{program.unit} {state.why_not_running}"
 
     async def used_ns(self, program: LastingProcess) -> int:
         """Of all processes of the unit."""
@@ -200,7 +200,7 @@ class SystemdUnits:
         options = ["--collect", "--quiet", f"--unit={unit}", f"--description=farmd: {unit.removeprefix('farm-')}"]
         options.append(f"--property=StandardOutput=truncate:{output}")
         program, step = [sys.executable, "-I", "-m", module, *words], "Use farmctl on a server instead"
-        if failure := (await command.run(["systemd-run", *options, "--", *program], step)).trouble:
+        if failure := (await command.run(["systemd-run", *options, "--", *program], step)).failure:
             raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=failure)
 
     async def end(self, program: LastingProcess) -> None:

@@ -80,7 +80,7 @@ class UnitState:
         return self.active in ("active", "reloading")
 
     @property
-    def trouble(self) -> str:
+    def why_not_running(self) -> str:
         """Why it does not run, as the end of a sentence."""
         if self.load == "not-found":
             return "is not installed"
@@ -160,8 +160,8 @@ async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
     argv = ["systemctl", "enable" if is_enabled else "disable", "--", *units]
     # For a unit with an init script, systemctl itself writes into /etc.
     end = await command.run(unconfined(argv, "farmd sets what starts at boot", Path("/"), ()), "See `journalctl`")
-    if end.trouble:
-        raise UNITS_NOT_ENABLED.error(program=" ".join(argv), cause=end.trouble)
+    if end.failure:
+        raise UNITS_NOT_ENABLED.error(program=" ".join(argv), cause=end.failure)
 
 
 async def properties(unit: str, *names: str) -> str:
@@ -279,7 +279,7 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
         state = await show(unit)
         if verb == "start" and not state.runs:
             words = await _last_words(state.invocation) if state.invocation else ""
-            raise UNIT_FAILED.error(unit=unit, cause=words or f"it {state.trouble}") from error
+            raise UNIT_FAILED.error(unit=unit, cause=words or f"it {state.why_not_running}") from error
         raise
 
 
@@ -290,8 +290,8 @@ async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked
         end = await command.run(["systemctl", *arguments], step, timeout_s)
     except TimeoutError:
         raise SYSTEMCTL_TIMED_OUT.error(program=call, within_s=timeout_s) from None
-    if checked and end.trouble:
-        raise SYSTEMCTL_FAILED.error(program=call, cause=end.trouble)
+    if checked and end.failure:
+        raise SYSTEMCTL_FAILED.error(program=call, cause=end.failure)
     return end.output
 
 

@@ -102,12 +102,12 @@ def as_root(program: str, *words: str) -> list[str]:
 async def ask(program: str, *words: str) -> Any:
     """What such a program answers. Raises FarmError, and TimeoutError if a disk hangs."""
     end = await command.run(as_root(program, *words), "Check farmd's installation", _ASK_S)
-    if end.trouble:
-        raise PROGRAM_FAILED.error(program=program, cause=end.trouble)
+    if end.failure:
+        raise PROGRAM_FAILED.error(program=program, cause=end.failure)
     return json.loads(end.output)
 
 
-async def ask_look(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list[WrittenFile]:
+async def ask_open_files(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list[WrittenFile]:
     """`poll`, for farmd. Raises as `ask` does."""
     files = await ask(__name__, "look", json.dumps(asdict(scope)), json.dumps(known))
     return [(path, inode) for path, inode in files]

@@ -194,7 +194,7 @@ class ApplicationRunner:
         arguments = [*(["force"] if call.force else []), row.source, row.target, row.action]
         arguments += ["-Services", ",".join(only)] if only else []
         try:
-            return (await self._scripts.run(call.name, arguments, self._config.guard.script_s)).trouble
+            return (await self._scripts.run(call.name, arguments, self._config.guard.script_s)).failure
         except (FarmError, OSError, RuntimeError, ValueError) as error:  # A stop goes on without its script.
             if _is_start(call, row) and is_lack(error):
                 raise

@@ -362,7 +362,7 @@ async def _other_files(entry: ReadyModule, unit: str, cgroup: str, directories: 
     scope = writes.WriteScope([cgroup], list(directories), [*entry.local, *writes.ALWAYS_LOCAL])
     folders: set[str] = set()
     with suppress(FarmError, TimeoutError):  # `status` will report them.
-        folders = {os.path.dirname(path) for path, _ in await writes.ask_look(scope)} if cgroup else set()
+        folders = {os.path.dirname(path) for path, _ in await writes.ask_open_files(scope)} if cgroup else set()
     step = "If it needs those files after a failover, add --directory; else list them in the module's `local`"
     return [f"{unit} also writes in {folder}, which is not mirrored. {step}" for folder in sorted(folders)]
 

@@ -44,11 +44,11 @@ class Readiness(StrEnum):
 class WaitReason:
     """Why a node cannot serve the module now, and what people can do about that.
 
-    `way_out` is "" if the cause passes by itself.
+    `remedy` is "" if the cause passes by itself.
     """
 
     why: str
-    way_out: str = ""
+    remedy: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,7 +166,7 @@ class ModuleMachine:
         """Why the application may not start: a failover rule's cause; empty if it may."""
         self.unsure = False
         """A check that the application waits for has not answered yet."""
-        self.trouble = ""
+        self.failure = ""
         """Why the module stopped by itself and stays so; "" if it did not."""
         self.left_ill = False
         """Its application is not healthy, and restarts did not help, so that it is left running as it is."""
@@ -180,7 +180,7 @@ class ModuleMachine:
         self._in_vain = 0
         """How often the application has failed since it was last healthy."""
         self.has_failed_too_often = False
-        """Whether that is the cause of `trouble`."""
+        """Whether that is the cause of `failure`."""
         self._due = ModuleAction.NONE
 
     @property
@@ -192,7 +192,7 @@ class ModuleMachine:
     @property
     def gave_up(self) -> bool:
         """The module was stopped because it failed too often, and nobody has started it since."""
-        return not self.wanted and bool(self.trouble) and self.has_failed_too_often
+        return not self.wanted and bool(self.failure) and self.has_failed_too_often
 
     @property
     def serves(self) -> bool:
@@ -235,17 +235,17 @@ class ModuleMachine:
     def start(self) -> list[ModuleCommand]:
         """A person, or the boot, wants it to run."""
         self._forgive()
-        self.wanted, self.trouble = True, ""
+        self.wanted, self.failure = True, ""
         return self._advance()
 
     def stop(self) -> list[ModuleCommand]:
         """A person wants it stopped."""
         self._forgive()
-        self.wanted, self.trouble = False, ""
+        self.wanted, self.failure = False, ""
         self._due = ModuleAction.NONE
         return self._advance()
 
-    def order(self, action: ModuleAction) -> list[ModuleCommand]:
+    def command(self, action: ModuleAction) -> list[ModuleCommand]:
         """A person wants `restart` or `stopstart`."""
         self._forgive()
         self._take(action)
@@ -350,7 +350,7 @@ class ModuleMachine:
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
-        self.wanted, self.trouble = False, text
+        self.wanted, self.failure = False, text
         self.has_failed_too_often = kind == "module.gave_up"
         return [Report(kind, text, cause)]
 

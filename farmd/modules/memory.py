@@ -107,7 +107,7 @@ class MemoryFile:
             settled=machine.busy is None and machine.state in RUNNING,
             rests=machine.busy is None and machine.state not in RUNNING,
             loops=tuple(map(round, machine.loops.ages_s(time.monotonic()))),
-            trouble=machine.trouble,
+            trouble=machine.failure,
             services=services,
             since=since,
             ran_in=boot_id() if machine.runs else was.ran_in,

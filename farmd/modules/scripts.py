@@ -45,7 +45,7 @@ class ScriptEnd:
     """The error that the script itself reported, by `safekit printe`."""
 
     @property
-    def trouble(self) -> str:
+    def failure(self) -> str:
         """What was wrong, as the end of a sentence; "" if nothing was."""
         if self.timed_out:
             return f"{self.script} took longer than {self.seconds:.0f} s and was ended"

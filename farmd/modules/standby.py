@@ -76,7 +76,7 @@ class StandbyScripts:
         if not self._scripts.has(script):
             return
         try:
-            failure = (await self._scripts.run(script, arguments, self._config.guard.script_s)).trouble
+            failure = (await self._scripts.run(script, arguments, self._config.guard.script_s)).failure
         except (FarmError, OSError, RuntimeError, ValueError) as error:
             failure = f"{script} cannot be run: {reason(error)}"
         is_cut_off = script == START and self._starting is None

@@ -100,7 +100,7 @@ class ModuleSupervisor:
         loops = LoopCounter(config.guard.max_loop, config.guard.loop_interval_s)
         loops.restore(list(self._file.now.loops), time.monotonic())
         self.machine = ModuleMachine(config.mode, loops)
-        self.machine.trouble = self._file.now.trouble
+        self.machine.failure = self._file.now.trouble
         self.machine.has_failed_too_often = has_failed_too_often(self._file.now.trouble)
         self._work: asyncio.Task[None] | None = None
         self._started = False
@@ -131,7 +131,7 @@ class ModuleSupervisor:
             # Whatever is wrong with a module, it can be stopped.
         self._file.is_held = bool(self.unconfigured) and not self._file.may_run
         if self._file.is_held:
-            self.machine.trouble = ""  # Else farmd might start a module again that it has given up.
+            self.machine.failure = ""  # Else farmd might start a module again that it has given up.
             self._settle()
         else:
             await self._take_up()
@@ -139,7 +139,7 @@ class ModuleSupervisor:
         commands, self._early_commands = self._early_commands, []
         for command in commands:
             with suppress(Refused):  # The command was `restart`, and the module is stopped.
-                self.order(*command)
+                self.command(*command)
 
     async def _prepare(self) -> None:
         self.scripts.prepare()
@@ -156,7 +156,7 @@ class ModuleSupervisor:
         if may_run and before.wanted and before.settled:
             if self.agents.have_changed:  # The services may stand on what the agents have started.
                 self.machine.adopt()
-                self._execute(self.machine.order(ModuleAction.RESTART))
+                self._execute(self.machine.command(ModuleAction.RESTART))
                 return
             if before.services != self.config.services:
                 await self._application.start_services()
@@ -167,7 +167,7 @@ class ModuleSupervisor:
         if may_run:
             # Scripts were cut off by the end of farmd: nobody knows how far they came. A stop makes a clean base.
             self.machine.adopt(wanted=bool(before.wanted))
-            self._execute(self.machine.order(ModuleAction.STOPSTART))
+            self._execute(self.machine.command(ModuleAction.STOPSTART))
             return
         if self._standby.is_on and before.wanted and self.config.pair is not None:
             self.machine.adopt_standby()
@@ -191,14 +191,14 @@ class ModuleSupervisor:
         for script in ("config", "postconfig"):
             if self.scripts.has(script):
                 end = await self.scripts.run(script, [], self.config.guard.script_s)
-                if end.trouble:
+                if end.failure:
                     self._file.write(replace(self._file.now, configured="failed"))  # An undo is a new version, too.
-                    self._outside.emit("module.failed", text := f"is not configured: {end.trouble}", end.trouble)
+                    self._outside.emit("module.failed", text := f"is not configured: {end.failure}", end.failure)
                     return text
         before = self._file.now
         if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
             before = replace(before, wanted=None, trouble="")
-            self.machine.trouble = ""
+            self.machine.failure = ""
         self._file.write(replace(before, configured=digest))
         return ""
 
@@ -216,7 +216,7 @@ class ModuleSupervisor:
 
     # -- commands ----------------------------------------------------------------------------------------------------
 
-    def order(self, verb: str, cause: str = "") -> None:
+    def command(self, verb: str, cause: str = "") -> None:
         """Carry out `start`, `stop`, `restart`, `stopstart` or `forcestop`. With a cause it counts as a failure.
 
         Raises Refused if the module's state does not allow it.
@@ -245,7 +245,7 @@ class ModuleSupervisor:
             if verb == "stop" and machine.busy is None and self._standby.is_on:  # An earlier version has begun it.
                 self._work = asyncio.create_task(self._standby.end(ModuleState.STOP, "stop"), name=f"end of {name}")
         else:
-            self._execute(machine.order(ModuleAction(verb)))
+            self._execute(machine.command(ModuleAction(verb)))
 
     def pause(self, paused: bool) -> None:
         """Pause or resume the checks. Paused checks still decide where clients go, but stop no running application."""
@@ -264,7 +264,7 @@ class ModuleSupervisor:
         """The package manager has ended. Checks begin anew, as after a start: what they saw meanwhile is no failure."""
         self.checks.end()
         self._started = True
-        self._execute(self.machine.order(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
+        self._execute(self.machine.command(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
         self._end_rest()
 
     def set_at_boot(self, policy: BootPolicy) -> None:

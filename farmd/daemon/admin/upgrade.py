@@ -225,6 +225,6 @@ async def _installed() -> tuple[str, str]:
 
 async def _run(*argv: str) -> str:
     end = await command.run([*argv], "Upgrade this server by hand")
-    if end.trouble:
-        raise UPGRADE_FAILED.error(program=argv[0], cause=end.trouble)
+    if end.failure:
+        raise UPGRADE_FAILED.error(program=argv[0], cause=end.failure)
     return end.output

@@ -64,7 +64,7 @@ def _identity(fault: FarmError) -> tuple[str, object]:
 
 def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """What `apply` and `reload` test on each server for a change from `now`. Call it in a thread."""
-    yield from setup.obstacles(config).values()
+    yield from setup.vip_faults(config).values()
     yield from mirrored_by_hand(config)
     yield from (one.as_error() for one in two_databases(config))
     yield from unknown_services(config, now)

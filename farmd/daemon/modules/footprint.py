@@ -194,7 +194,7 @@ class WrittenFiles:
     async def current(self, scope: WriteScope) -> list[str]:
         """Forget the files that are gone, mirrored or local by now, add those that are open, and return all."""
         known = self._all()
-        files = await writes.ask_look(scope, known)
+        files = await writes.ask_open_files(scope, known)
         meanwhile = [one for one in self._all() if one not in known]
         self._by_folder.clear()
         self._reported = {os.path.dirname(path) for path, _ in files}

@@ -67,7 +67,7 @@ class ModuleHooks(Controller):
 
     async def _run(self, name: str, command: str, user: str) -> None:
         try:
-            failure = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).trouble
+            failure = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).failure
         except (FarmError, OSError, RuntimeError, ValueError) as error:
             failure = f"{name} cannot be run: {reason(error)}"
         if failure:

@@ -226,7 +226,7 @@ class LightModule(Controller):
         supervisor, seen = self._supervisor, self._seen
         machine = supervisor.machine
         if not machine.wanted:
-            return None if machine.runs else HookState.FAULT if machine.trouble else HookState.STOP
+            return None if machine.runs else HookState.FAULT if machine.failure else HookState.STOP
         if not report.has_lease:
             return HookState.FAULT if self._hooks.has_begun else None
         if machine.waits_for and not supervisor.is_follower:

@@ -379,7 +379,7 @@ class ModuleManager(Controller):
             raise MODULE_NOT_APPLIED.error(module=name)
         if not cause:
             self._emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
-        supervisor.order(verb, cause)
+        supervisor.command(verb, cause)
         if name in self._early and verb == "stop" and not supervisor.has_begun:
             await supervisor.begin()  # The supervisor then stops what an earlier version of the module left running.
         return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")

@@ -73,8 +73,8 @@ from farmd.modules.takeover import (
     MirrorVerb,
     PairSeen,
     PairState,
+    ReportPair,
     TakeoverMachine,
-    TellPair,
     can_hand_over,
 )
 from farmd.stories.book import FORMER_OWNERS, TAKEOVER, UNSERVED_MS
@@ -328,7 +328,7 @@ class MirrorModule(Controller):
                     is_updated = self.update.manager_pid and not self._supervisor.machine.runs
                     is_held = is_updated or self.change.holds_application
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
-                case TellPair(kind, _, cause, refused) as news:
+                case ReportPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
                     self._emit_about(kind, news.text, cause, self._takeover_data() if kind == TAKEOVER else data)
                 case DirectMirror(verb):
@@ -390,7 +390,7 @@ class MirrorModule(Controller):
             if refusal.why == error.cause:  # Otherwise farmd knows better than the mirror.
                 data |= event_of(error) | {"why": error.cause}
         for news in self._machine.answered(time.monotonic(), refusal):
-            if isinstance(news, TellPair):
+            if isinstance(news, ReportPair):
                 self._emit_about(news.kind, news.text, "", data)
 
     async def _observe(self) -> PairSeen:
@@ -414,7 +414,7 @@ class MirrorModule(Controller):
         if peer_in_view or not in_view:
             self._alone_since_s = time.monotonic()
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
-            self._supervisor.order("start")  # Restarts did not help before, but no other node is left.
+            self._supervisor.command("start")  # Restarts did not help before, but no other node is left.
         copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
         self.peer_has_clients = peer_has_clients
         if peer_has_clients:

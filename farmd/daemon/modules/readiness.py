@@ -132,7 +132,7 @@ class PairReadiness(Controller):
         for unit in self._config.units:
             state = await systemd.show(unit)
             if state.load in ("not-found", "masked"):
-                return STANDBY_LACKS_SERVICE(unit=unit, state=state.trouble, primary=self._peer)
+                return STANDBY_LACKS_SERVICE(unit=unit, state=state.why_not_running, primary=self._peer)
         return None
 
     async def is_replaced(self) -> bool:

@@ -59,8 +59,8 @@ async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
     words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(one) for one in openings]])]
     argv = systemd.unconfined(words, "farmd looks at the firewall", Path("/"), ())
     end = await command.run(argv, "Run `farmctl firewall --open` on that server")
-    if end.trouble:
-        raise FIREWALL_FAILED.error(program="the firewall", why=end.trouble)
+    if end.failure:
+        raise FIREWALL_FAILED.error(program="the firewall", why=end.failure)
     return cast(FirewallData, json.loads(end.output))
 
 

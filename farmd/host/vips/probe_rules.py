@@ -70,5 +70,5 @@ async def _nft(text: str) -> command.CommandEnd:
 async def _must(text: str) -> str:
     end = await _nft(text)
     if end.status:
-        raise NFT_FAILED.error(program="nft", table=TABLE, cause=end.trouble)
+        raise NFT_FAILED.error(program="nft", table=TABLE, cause=end.failure)
     return end.output

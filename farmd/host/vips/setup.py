@@ -76,7 +76,7 @@ def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str
         return ()
     work = _Work(config, load(config.run_dir), [])
     _settings(work, interfaces)
-    found = obstacles(config)
+    found = vip_faults(config)
     talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in found]))
     filtered = {one.name for one in interfaces if config.filters}
     talk("virtual MAC", lambda route: _forget_macs(route, work, filtered))
@@ -102,7 +102,7 @@ def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[st
     return phrases
 
 
-def obstacles(config: FarmConfig) -> dict[Address, FarmError]:
+def vip_faults(config: FarmConfig) -> dict[Address, FarmError]:
     """The VIPs of `config` that this host cannot have as it is now, and why. Changes nothing."""
     if config.me.role is Role.WITNESS:
         return {}

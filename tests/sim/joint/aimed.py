@@ -196,7 +196,7 @@ def old_copy_gets_the_vote(history: JointHistory) -> None:
 def stopped_with_newest_copy(history: JointHistory) -> None:
     """The module is stopped where its newest data are, and that server's agent starts anew."""
     newest = _goes_on_alone(history)
-    newest.order(lambda daemon: daemon.keeper.order("stop"))
+    newest.order(lambda daemon: daemon.keeper.command("stop"))
     history.wait(1)
     newest.crash(newest.agent_process)
     newest.other.power_on()
@@ -206,7 +206,7 @@ def stopped_with_newest_copy(history: JointHistory) -> None:
 def fails_where_it_must_run(history: JointHistory) -> None:
     """For a while the application does not start, and the module is stopped on the other server."""
     primary = history.primary
-    primary.other.order(lambda daemon: daemon.keeper.order("stop"))
+    primary.other.order(lambda daemon: daemon.keeper.command("stop"))
     history.wait(2)
     primary.service.is_broken = True
     primary.service.end()

@@ -94,7 +94,7 @@ class JointHistory:
     def start_stopped(self) -> None:
         """People take back their own orders."""
         for server in self._stopped:
-            server.order(lambda daemon: daemon.keeper.order("start"))
+            server.order(lambda daemon: daemon.keeper.command("start"))
 
     def cut(self, one: NodeId, *others: NodeId) -> None:
         """Both directions between `one` and these; or all others."""
@@ -185,12 +185,12 @@ class JointHistory:
             server.order(lambda daemon: daemon.module.swap())
         elif verb != "drain":
             self._stopped += [server] * (verb == "stop")
-            server.order(lambda daemon: daemon.keeper.order(verb))
+            server.order(lambda daemon: daemon.keeper.command(verb))
 
     def lose_primary(self) -> None:
         """The primary is gone for good, as far as this lasts: the other server serves, after a reboot, too."""
         for server in self.world.pair:
-            server.order(lambda daemon: daemon.keeper.order("start"))
+            server.order(lambda daemon: daemon.keeper.command("start"))
         self.wait(1)
         self.until(self._is_well, "the copies do not stay in sync")
         lost = self.primary

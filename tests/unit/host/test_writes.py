@@ -85,7 +85,7 @@ def test_a_look_finds_files_that_stay_open(tmp_path: Path, group: ControlGroup) 
     with subprocess.Popen(argv, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as service:
         service.stdout.readline()
         assert [path for path, _ in writes.poll(scope, [])] == [f"{tmp_path}/other/open"]
-        assert asyncio.run(writes.ask_look(replace(scope, local=[str(tmp_path)]))) == []
+        assert asyncio.run(writes.ask_open_files(replace(scope, local=[str(tmp_path)]))) == []
 
 
 @pytest.mark.usefixtures("on_disk")

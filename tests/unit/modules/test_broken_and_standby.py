@@ -42,9 +42,9 @@ def test_a_check_that_cannot_be_built_fails(tmp_path, monkeypatch):
     async def story():
         supervisor = supervisor_of(tmp_path, BROKEN.format("stop"))
         await supervisor.begin()
-        await until(lambda: bool(supervisor.machine.trouble))
+        await until(lambda: bool(supervisor.machine.failure))
         await end(supervisor)
-        assert "no closing quotation" in supervisor.machine.trouble
+        assert "no closing quotation" in supervisor.machine.failure
 
     asyncio.run(story())
     assert units.running == set()
@@ -59,7 +59,7 @@ def test_an_upgrade_does_not_stop_what_ran_without_that_check_and_a_person_can(t
         await supervisor.begin()
         await until(lambda: ask(supervisor).get("state") == "down" and bool(supervisor.serving))
         assert ("no closing quotation" in ask(supervisor)["text"], supervisor.state) == (True, "UP (Ready)")
-        supervisor.order("stop")
+        supervisor.command("stop")
         await end(supervisor)
 
     asyncio.run(story())
@@ -80,7 +80,7 @@ def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, mo
         with pytest.raises(KernelError):
             await supervisor.begin()
         supervisor.wait_reason = "it refuses the setting"
-        supervisor.order("stop")
+        supervisor.command("stop")
         assert supervisor.standing[0] is not ModuleState.STOP
         await supervisor.begin()
         await end(supervisor)
@@ -150,7 +150,7 @@ def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tmp_path
         node.ran.clear()
         supervisor = await node.start_farmd()
         assert (node.ran, supervisor.state) == ([], "SECOND (Ready)")
-        supervisor.order("stop")
+        supervisor.command("stop")
         await end(supervisor)
 
     asyncio.run(story())

@@ -104,7 +104,7 @@ def test_a_restart_keeps_the_state_and_runs_no_transition() -> None:
     run = Run()
     run.take(run.machine.start())
 
-    assert run.take(run.machine.order(ModuleAction.RESTART)) == ["stop_both", "stop_both force", "start_both"]
+    assert run.take(run.machine.command(ModuleAction.RESTART)) == ["stop_both", "stop_both force", "start_both"]
 
 
 def test_the_fourth_failure_in_the_interval_stops_the_module() -> None:
@@ -117,7 +117,7 @@ def test_the_fourth_failure_in_the_interval_stops_the_module() -> None:
     assert run.take(run.machine.fail(ModuleAction.RESTART, "port dead", run.now_s)) == CLEAN_STOP
 
     assert run.reports == ["module.restart"] * 3 + ["module.gave_up"]
-    assert "port dead" in run.machine.trouble
+    assert "port dead" in run.machine.failure
 
 
 def test_a_website_whose_database_is_away_four_times_a_day_comes_back_each_time() -> None:
@@ -149,7 +149,7 @@ def test_an_order_of_a_person_and_time_forgive_failures() -> None:
     run.take(run.machine.fail(ModuleAction.RESTART, "x", 100.0))
     assert run.machine.serves
 
-    run.take(run.machine.order(ModuleAction.RESTART))
+    run.take(run.machine.command(ModuleAction.RESTART))
     run.take(run.machine.fail(ModuleAction.RESTART, "x", 101.0))
     assert run.machine.serves
 
@@ -202,7 +202,7 @@ def test_a_start_that_fails_is_tried_again_with_pauses_until_it_is_enough() -> N
     run = Run()
     assert fail_to_start(run.machine, run.machine.start(), 5) == [2, 4]
     assert run.machine.state is ModuleState.STOP
-    assert "no nginx.conf" in run.machine.trouble
+    assert "no nginx.conf" in run.machine.failure
 
 
 def test_a_website_that_no_other_node_serves_is_never_given_up() -> None:
@@ -255,7 +255,7 @@ STEPS = st.sampled_from(
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(STEPS, max_size=40))
-def test_whatever_happens_scripts_run_alone_and_the_last_order_wins(steps: list[str]) -> None:
+def test_whatever_happens_scripts_run_alone_and_the_last_command_wins(steps: list[str]) -> None:
     machine = ModuleMachine(ModuleMode.FARM, LoopCounter(1000, 100.0))
     running = 0
 
@@ -277,7 +277,7 @@ def test_whatever_happens_scripts_run_alone_and_the_last_order_wins(steps: list[
                 wanted = step == "start"
                 take(machine.start() if wanted else machine.stop())
             case "restart" | "stopstart":
-                take(machine.order(ModuleAction(step)))
+                take(machine.command(ModuleAction(step)))
             case "fail" | "fail start":
                 take(machine.fail(ModuleAction.RESTART if step == "fail" else ModuleAction.STOPSTART, "x", 0.0))
             case "missing" | "back" | "unsure":
@@ -321,7 +321,7 @@ def test_why_a_module_was_stopped_for_good_outlives_farmd(tmp_path: Path) -> Non
 
     supervisor = ModuleSupervisor(parse_module("", tmp_path / "web" / "module.toml"), tmp_path, outside)
 
-    assert supervisor.machine.trouble == "the disk is full"
+    assert supervisor.machine.failure == "the disk is full"
 
 
 def test_the_scripts_of_a_new_version_run_once_also_while_the_module_is_stopped(
@@ -433,7 +433,7 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
         supervisor.checks.set("custom.queue", ResourceState.DOWN)
         assert (supervisor.is_paused, "module.restart" in told) == (True, False)
         with pytest.raises(Refused):
-            supervisor.order("restart", "a script wants it")
+            supervisor.command("restart", "a script wants it")
         supervisor.pause(False)
         assert told[-1] == "module.restart"
 
@@ -457,4 +457,4 @@ def test_a_fault_that_is_over_counts_once_and_the_fourth_fault_stops_the_module(
 
     run.machine.loops.interval_s = 86400.0
     run.take(run.machine.fail(ModuleAction.RESTART, "it hangs", run.now_s))
-    assert run.machine.trouble == "stopped for good after more failures within 24 h than max_loop = 3 allows: it hangs"
+    assert run.machine.failure == "stopped for good after more failures within 24 h than max_loop = 3 allows: it hangs"

@@ -126,7 +126,7 @@ def _order(one: ModuleMachine, step: str) -> list[Any]:
         return one.fail(ModuleAction(action), "x", 0.0) if one.serves else []
     if kind in ("missing", "back"):
         return one.resources("x" if kind == "missing" else "", 0.0, unsure=False)
-    return one.start() if kind == "start" else one.stop() if kind == "stop" else one.order(ModuleAction(kind))
+    return one.start() if kind == "start" else one.stop() if kind == "stop" else one.command(ModuleAction(kind))
 
 
 def test_the_machine_does_what_the_reference_says() -> None:
@@ -143,7 +143,7 @@ def _forgetful(self: LoopCounter, now_s: float) -> bool:
 
 
 def _stays_wanted(self: ModuleMachine, kind: str, text: str, cause: str) -> list[Any]:
-    self.trouble = text
+    self.failure = text
     return []
 
 

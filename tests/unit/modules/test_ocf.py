@@ -79,7 +79,7 @@ async def until(condition) -> None:
 
 
 async def stop(supervisor: ModuleSupervisor) -> None:
-    supervisor.order("stop")
+    supervisor.command("stop")
     await until(lambda: not supervisor.machine.runs and supervisor.machine.busy is None)
 
 

@@ -114,7 +114,7 @@ def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
         supervisor = make('services = ["cache", "nginx"]')
         await supervisor.begin()
         await end(supervisor)
-        assert (supervisor.machine.state, supervisor.machine.trouble) == (ModuleState.STOP, "the disk is full")
+        assert (supervisor.machine.state, supervisor.machine.failure) == (ModuleState.STOP, "the disk is full")
 
     asyncio.run(story())
     assert units.running == set()
@@ -166,7 +166,7 @@ def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
         (tmp_path / "web" / "module.toml").write_text("services = ['nginx']")
         await supervisor.begin()
         await end(supervisor)
-        assert supervisor.machine.trouble == ""
+        assert supervisor.machine.failure == ""
 
     asyncio.run(story())
     assert ("nginx" in units.running) is runs
@@ -199,7 +199,7 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
     async def story() -> None:
         supervisor = await begin("good")
         if was == "stopped":
-            supervisor.order("stop")
+            supervisor.command("stop")
         await end(supervisor)
         if was == "rebooted":
             units.running.clear()
@@ -259,12 +259,12 @@ def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
     assert seen == ["09:00", "11:00", "11:00", "11:00"], "it waits first, and then starts"
 
 
-@pytest.mark.parametrize(("order", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
-def test_an_order_counts_while_the_module_waits_after_a_boot(
+@pytest.mark.parametrize(("command", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
+def test_a_command_counts_while_the_module_waits_after_a_boot(
     make: Callable[[str], ModuleSupervisor],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
-    order: str,
+    command: str,
     state: ModuleState,
 ) -> None:
     units = Units(monkeypatch)
@@ -274,13 +274,13 @@ def test_an_order_counts_while_the_module_waits_after_a_boot(
         supervisor = make('services = ["nginx"]\nboot_delay = "1h"')
         begins = asyncio.create_task(supervisor.begin())
         await asyncio.sleep(0)
-        supervisor.order(order)
+        supervisor.command(command)
         await begins
         await end(supervisor)
         assert supervisor.machine.state is state
 
     asyncio.run(story())
-    assert units.running == ({"nginx"} if order == "start" else set())
+    assert units.running == ({"nginx"} if command == "start" else set())
 
 
 def test_a_file_that_only_scripts_may_read_hinders_nothing(
@@ -338,7 +338,7 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
         memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=True, settled=True))
         supervisor = make('services = ["nginx"]')
         await supervisor.begin()
-        supervisor.order("stop")
+        supervisor.command("stop")
         await end(supervisor)
 
     asyncio.run(story())
@@ -378,7 +378,7 @@ def test_what_a_restart_starts_without_its_files_is_killed(
         units.running.clear()
         monkeypatch.setattr(systemd, "start", start)
         monkeypatch.setattr(systemd, "stop", stop)
-        supervisor.order("restart")
+        supervisor.command("restart")
         await end(supervisor)
         assert supervisor.machine.state is ModuleState.WAIT
 
@@ -386,7 +386,7 @@ def test_what_a_restart_starts_without_its_files_is_killed(
     assert (units.running, hung) == (set(), [])
 
 
-def test_status_names_a_slow_stop_with_its_deadline_and_the_way_out(
+def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Units(monkeypatch)
@@ -458,13 +458,13 @@ def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
         supervisor = make('services = ["cache"]')
         await supervisor.begin()
         await rest(supervisor)
-        supervisor.order("stop")
+        supervisor.command("stop")
         await rest(supervisor)
-        supervisor.order("forcestop")
+        supervisor.command("forcestop")
         await asyncio.sleep(0.1)
         units.running.add("cache")
         monkeypatch.setattr(systemd, "kill", kill)
-        supervisor.order("start")
+        supervisor.command("start")
         await end(supervisor)
 
     asyncio.run(story())

@@ -26,8 +26,8 @@ from farmd.modules.takeover import (
     MirrorVerb,
     PairSeen,
     PairState,
+    ReportPair,
     TakeoverMachine,
-    TellPair,
 )
 
 FOLLOWS = CopySeen(CopyRole.SECONDARY, in_sync=True, connected=True, peer_serves=True)
@@ -54,7 +54,7 @@ class Node:
         return [
             each.verb if isinstance(each, DirectMirror) else each.allowed
             for each in commands
-            if not isinstance(each, TellPair | AskForHandover)
+            if not isinstance(each, ReportPair | AskForHandover)
         ]
 
     def after(self, seconds: float, copy: CopySeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
@@ -175,7 +175,7 @@ def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_ov
     assert node.after(0.3) == [], "not each time it looks"
 
     handed = replace(node.seen, copy=SERVES)
-    takeover = TellPair("module.takes_over", "takes over", "node2 was primary, but did not serve it")
+    takeover = ReportPair("module.takes_over", "takes over", "node2 was primary, but did not serve it")
     assert [takeover in node.machine.poll(node.now_s, handed) for _ in range(2)] == [True, False], "it has a story"
 
 
@@ -202,7 +202,7 @@ def test_a_refusal_is_told_once_and_tried_again() -> None:
     node.poll(IDLE, peer_in_view=False)
     assert node.after(BOOT_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
-    assert [type(news) for news in node.machine.answered(node.now_s, WaitReason("this copy is stale"))] == [TellPair]
+    assert [type(news) for news in node.machine.answered(node.now_s, WaitReason("this copy is stale"))] == [ReportPair]
     assert node.machine.why == "this copy is stale"
     assert node.after(RETRY_S / 2) == []
     assert node.machine.why == "this copy is stale"

@@ -66,7 +66,7 @@ def test_a_real_socket_of_another_control_group_at_the_modules_port_is_an_error(
     own, other = (ControlGroup(f"test-{name}-{os.getpid()}") for name in ("own", "other"))
     listen = "import socket; s = socket.create_server(('127.0.0.1', 0)); print(s.getsockname()[1], flush=True); input()"
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=Mock(cgroup="")))
-    monkeypatch.setattr(writes, "ask_look", AsyncMock(return_value=[]))
+    monkeypatch.setattr(writes, "ask_open_files", AsyncMock(return_value=[]))
     monkeypatch.setattr(WrittenFiles, "watch", Mock())
 
     def codes(group: ControlGroup) -> list[str]:

@@ -102,7 +102,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "way_out"),
+    ("changes", "remedy"),
     [
         ({"consistent": False}, ""),
         (
@@ -116,13 +116,13 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"disk_hangs": True}, ""),
     ],
 )
-def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], way_out: str) -> None:
+def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], remedy: str) -> None:
     wait_reason = seen_of(STATUS | changes, "why").wait_reason
     assert wait_reason is not None
-    assert way_out in wait_reason.way_out
-    assert way_out or not wait_reason.way_out
+    assert remedy in wait_reason.remedy
+    assert remedy or not wait_reason.remedy
     # Who reads the beginning only must not lose data by it.
-    assert wait_reason.way_out.startswith("See on the other server") is ("half_synced" in changes)
+    assert wait_reason.remedy.startswith("See on the other server") is ("half_synced" in changes)
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
@@ -234,10 +234,10 @@ def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pyte
     mirrors.status.return_value = STATUS | {"why": ""}
     module = module_with(mirrors, keeper, engine)
     for members in (frozenset(farms.NODES), frozenset((ME, THIRD))):
-        keeper.order.assert_not_called()
+        keeper.command.assert_not_called()
         engine.report.return_value = farms.report(farms.view(members))
         asyncio.run(module._observe())
-    keeper.order.assert_called_once_with("start")
+    keeper.command.assert_called_once_with("start")
 
 
 def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
@@ -416,7 +416,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
 def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
     wait_reason = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").wait_reason
     assert wait_reason is not None
-    assert "Start the other server" not in wait_reason.way_out
+    assert "Start the other server" not in wait_reason.remedy
 
 
 @pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
@@ -444,7 +444,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     for first_on in ("", "node2"):
         nodes.call.return_value.data = {"first_on": first_on}
         asyncio.run(module._step())
-        assert ("--accept first" in module._machine.wait_reason.way_out) is (not first_on)
+        assert ("--accept first" in module._machine.wait_reason.remedy) is (not first_on)
         assert module.first_on == first_on
 
     keeper.first_mark.touch()
@@ -452,7 +452,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
     mirrors.command.side_effect = NO_ROOM_TO_COPY.error(needed="2 GB", free="1 GB")
     asyncio.run(module._step())
-    assert module._machine.wait_reason.way_out.endswith("larger. To give up, run `farmctl module remove heavy`")
+    assert module._machine.wait_reason.remedy.endswith("larger. To give up, run `farmctl module remove heavy`")
 
 
 def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
@@ -497,7 +497,7 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     module: Any = SECOND | {
         "state": "WAIT",
         "waits_for": starter.wait_reason.why,
-        "way_out": starter.wait_reason.way_out,
+        "way_out": starter.wait_reason.remedy,
     }
     problems = [*shown.problems, *module_problems([module])]
     status: Any = fake_farmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
@@ -539,7 +539,7 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
     engine.report.return_value = farms.report(farms.view())
-    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
 
@@ -577,7 +577,7 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
     engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
-    keeper.standing, keeper.machine.trouble = (ModuleState.PRIM, Readiness.READY), ""
+    keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = ModuleManager(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
@@ -693,5 +693,5 @@ def test_a_copy_without_a_connection_to_the_serving_peer_names_the_port() -> Non
 
     assert beside_serving_peer(whole, "node2", mirror).wait_reason is None, "it must be able to take over"
     assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).wait_reason)
-    assert "port 4810" in refusal_seen(stale, whole, "node2", mirror).way_out
-    assert "--accept stale" in refusal_seen(stale, whole, "", mirror).way_out
+    assert "port 4810" in refusal_seen(stale, whole, "node2", mirror).remedy
+    assert "--accept stale" in refusal_seen(stale, whole, "", mirror).remedy

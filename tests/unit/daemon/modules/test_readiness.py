@@ -56,7 +56,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
     (tmp_path / "data").mkdir()
     (tmp_path / "space/PG_15").mkdir(parents=True)
     monkeypatch.setattr(datafolders, "_NO_DATA", ())
-    state = SimpleNamespace(load="not-found", trouble="is not installed", user="", main_pid=0)
+    state = SimpleNamespace(load="not-found", why_not_running="is not installed", user="", main_pid=0)
 
     async def ask(_: str, *folders: str) -> tuple[list[str], list[str]]:
         return datafolders.outside(folders)

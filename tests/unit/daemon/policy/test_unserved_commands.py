@@ -65,7 +65,7 @@ def leave(report: EngineReport, config: FarmConfig, call: AsyncMock | None = Non
 def test_a_new_gateway_must_answer_in_profile_available(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.changes.host_rules.interfaces", MagicMock())
     monkeypatch.setattr("farmd.daemon.changes.host_rules.address_faults", lambda _: ())
-    monkeypatch.setattr("farmd.daemon.changes.host_rules.setup.obstacles", lambda _: {})
+    monkeypatch.setattr("farmd.daemon.changes.host_rules.setup.vip_faults", lambda _: {})
     monkeypatch.setattr("farmd.daemon.changes.host_rules.reachable", asked := AsyncMock(return_value=False))
     new = replace(AVAILABLE, gateway=GATEWAY + 1)
     assert [fault.subject for fault in host_faults(new, AVAILABLE)] == ["gateway 10.77.0.2"]
