@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
 from farmd.doctor.finding import Diagnosis, found, ok
-from farmd.findings.catalogue.attaching import NATIVE_MODE_UNFIT
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_WRONG,
     FOREIGN_XDP_PROGRAM,
@@ -30,6 +29,7 @@ from farmd.findings.catalogue.doctor import (
     VIRTUAL_MAC_IS_OWN,
     VLAN_OFFLOAD_ON,
 )
+from farmd.findings.catalogue.interfaces import NATIVE_MODE_UNFIT
 from farmd.model.interfaces import ONE_BUFFER_MTU, InterfaceFacts
 
 # fmt: off

@@ -9,7 +9,7 @@ from pathlib import Path
 from farmd.base.errors import reason
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import kernel_error
-from farmd.findings.catalogue.attaching import NOT_ON_BPFFS, PIN_DIR_NOT_MADE
+from farmd.findings.catalogue.interfaces import NOT_ON_BPFFS, PIN_DIR_NOT_MADE
 
 BPFFS = Path("/sys/fs/bpf")
 

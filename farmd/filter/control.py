@@ -20,7 +20,7 @@ from farmd.filter.generations import Generations
 from farmd.filter.kernel import Loaded, Map, Program, declared_maps, load, open_pin
 from farmd.filter.links import Attachment
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
-from farmd.findings.catalogue.attaching import TOO_MANY_INTERFACES
+from farmd.findings.catalogue.interfaces import TOO_MANY_INTERFACES
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId

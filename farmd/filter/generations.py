@@ -10,7 +10,7 @@ from typing import Self
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, open_pin
-from farmd.findings.catalogue.attaching import FILTER_LACKS_TABLES
+from farmd.findings.catalogue.interfaces import FILTER_LACKS_TABLES
 from farmd.model.view import NO_CONFIG, ConfigId
 
 _BYTES = int(ffi.sizeof("struct farm_table"))

@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar
 
 from farmd.base.errors import FarmError
 from farmd.filter._libbpf import ffi, lib
-from farmd.findings.catalogue.attaching import BPF_CALL_FAILED, FILTER_UNREADABLE, NO_FILTER_PINNED
+from farmd.findings.catalogue.interfaces import BPF_CALL_FAILED, FILTER_UNREADABLE, NO_FILTER_PINNED
 
 _VARIABLE = ".data."
 """Maps whose names begin so are variables of the filter: each lies in a section of its own."""

@@ -18,7 +18,7 @@ from farmd.config.farm.values import AttachMode
 from farmd.filter import fence, ingress
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
-from farmd.findings.catalogue.attaching import NATIVE_MODE_ON_BOND, NATIVE_MODE_REFUSED, XDP_TAKEN
+from farmd.findings.catalogue.interfaces import NATIVE_MODE_ON_BOND, NATIVE_MODE_REFUSED, XDP_TAKEN
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
 

@@ -18,7 +18,7 @@ from farmd.filter.control import Filter
 from farmd.filter.kernel import Program, open_pin
 from farmd.filter.proof import Proofs
 from farmd.filter.routes import peer_macs
-from farmd.findings.catalogue.attaching import FENCE_BLOCKED, FILTER_BYPASSED
+from farmd.findings.catalogue.interfaces import FENCE_BLOCKED, FILTER_BYPASSED
 from farmd.findings.finding import Finding
 from farmd.model.interfaces import InterfaceFacts
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from farmd.filter import fence, links
 from farmd.filter.kernel import Map, Program
-from farmd.findings.catalogue.attaching import FILTER_OVERTAKEN
+from farmd.findings.catalogue.interfaces import FILTER_OVERTAKEN
 
 IMAGE = "image"
 """The name of a dangling symbolic link. Its text is the digest of the file from which the programs were loaded."""

@@ -23,7 +23,7 @@ from farmd.filter.control import OBJECT, Filter, purge
 from farmd.filter.kernel import FilterLink, Map, load, xdp_presence
 from farmd.filter.links import is_pinned
 from farmd.filter.routes import KernelRoutes
-from farmd.findings.catalogue.attaching import (
+from farmd.findings.catalogue.interfaces import (
     BPF_CALL_FAILED,
     FILTER_OVERTAKEN,
     FILTER_UNREADABLE,

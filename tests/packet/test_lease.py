@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.filter.planes import KernelPlanes
-from farmd.findings.catalogue.attaching import NO_FILTER_PINNED
+from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from tests.packet.rig import Rig
 from tests.packet.test_decision import packet
 from tests.raising import raises_kind

@@ -19,8 +19,7 @@ from farmd.config.farm.values import FarmConfig, Member, Profile
 from farmd.daemon.membership.boot_consent import BootConsent
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.findings.catalogue.members import NODE_REMOVED
-from farmd.findings.catalogue.two_nodes import WAITS_AFTER_BOOT
+from farmd.findings.catalogue.members import NODE_REMOVED, WAITS_AFTER_BOOT
 from farmd.joining import caller
 from farmd.joining.certificates import is_later_authority
 from farmd.model.nodes import SILENT

@@ -232,3 +232,9 @@ QUORUM_IS_THERE = refusal(
 BALLOTS_NOT_RAISED = refusal(
     "ballots-not-raised", "the registers", "{cause}", "Then run this again", runbook="no-quorum", raises=KernelError
 )
+WAITS_AFTER_BOOT = error(
+    "waits-after-boot",
+    "{me} has not heard {others} since its boot, so it serves nobody: it may have been removed while it was off",
+    "Start {others}. If that cannot be, and {me} is still a member, run `farmctl undrain {me} --alone`",
+    runbook="no-quorum",
+)

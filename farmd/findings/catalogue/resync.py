@@ -10,7 +10,7 @@ from farmd.findings.catalogue.agent import (
     VERIFY_INCONCLUSIVE,
 )
 from farmd.findings.catalogue.replica import SEE_LOG
-from farmd.findings.finding import refusal
+from farmd.findings.finding import refusal, warning
 
 
 class MustCompareAll(FarmError):
@@ -115,4 +115,10 @@ VERIFY_FOUND_TOO_MUCH = VERIFY_INCONCLUSIVE.variant(
     remedy="Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which copy "
     "is right: a resync overwrites the secondary's",
     raises=FarmError,
+)
+OWN_FILES_IN_THE_WAY = warning(
+    "own-files-in-the-way",
+    "no resync begins, because node {number} has files of its own in {path}, and cannot set them aside: {cause}",
+    "Fix that there. If you have saved them or do not need them, run `farmctl mirror resync {mirror} --give-up` there",
+    runbook="resync-stuck",
 )

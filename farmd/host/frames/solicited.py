@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from ipaddress import IPv6Address
 
 from farmd.base.errors import reason
-from farmd.findings.catalogue.attaching import MULTICAST_NOT_JOINED
+from farmd.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
 from farmd.host.frames.neighbour import solicited_group
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address

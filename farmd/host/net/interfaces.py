@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import suggestion
 from farmd.config.farm.values import AttachMode, ClusterConfig
-from farmd.findings.catalogue.attaching import NO_INTERFACE_WITH_ADDRESS
+from farmd.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
 from farmd.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.addresses import places
 from farmd.host.net.dumps import REQUEST, attributes, dump

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.findings.catalogue.attaching import NO_INTERFACE_WITH_ADDRESS
+from farmd.findings.catalogue.interfaces import NO_INTERFACE_WITH_ADDRESS
 from farmd.findings.catalogue.system import INTERFACE_MISNAMED
 from farmd.host.net.interfaces import every, facts
 from tests.raising import raises_kind

@@ -19,7 +19,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from farmd.base.net import sysctl
 from farmd.config.farm import reader
 from farmd.config.farm.values import AttachMode, Delivery, FarmConfig
-from farmd.findings.catalogue.attaching import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
+from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.host.net import interfaces
 from farmd.host.vips import setup

@@ -16,9 +16,9 @@ from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.reload import Reloader
 from farmd.daemon.changes.startup import examine
-from farmd.findings.catalogue.attaching import VIP_CONFIGURED_ELSEWHERE
 from farmd.findings.catalogue.changes import VIP_INVALID, VIP_TAKEN
 from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED
+from farmd.findings.catalogue.interfaces import VIP_CONFIGURED_ELSEWHERE
 from farmd.host.net import interfaces
 from farmd.joining import farm_text, frames
 from farmd.joining.farm_text import NewMember

@@ -28,7 +28,7 @@ from farmd.base.files.links import open_folder, private_folder
 from farmd.base.phrases import in_bytes
 from farmd.base.waiting import in_loose_thread
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
-from farmd.findings.catalogue.own_files import OWN_FILES_IN_THE_WAY
+from farmd.findings.catalogue.resync import OWN_FILES_IN_THE_WAY
 from farmd.findings.finding import Finding
 from farmd.mirror.datapath.beneath import remove_private, sync_file_system
 from farmd.mirror.datapath.copy_state import beside
