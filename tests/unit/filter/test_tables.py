@@ -275,6 +275,6 @@ def test_what_python_reads_of_the_filter_lies_where_the_filter_has_it() -> None:
     assert fence._SLOT.size == ffi.sizeof("struct farm_connection")
     assert ffi.offsetof("struct farm_connection", "is_open") == fence._OPEN
     assert tap._SAMPLE.size == ffi.sizeof("struct farm_sample")
-    assert ffi.offsetof("struct farm_watch", "verdicts") == tap._WISH_AT
-    assert ffi.offsetof("struct farm_watch", "window") == tap._WISH_AT + tap._WISH.size
+    assert ffi.offsetof("struct farm_watch", "verdicts") == tap._WANTED_AT
+    assert ffi.offsetof("struct farm_watch", "window") == tap._WANTED_AT + tap._WANTED.size
     assert control._ACTIVE.size == ffi.sizeof("struct farm_active")
