@@ -133,7 +133,7 @@ class Scheduler(Controller):
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
     async def _forget(self, request: Request) -> Operation:
-        command = next((one for one in self._commands if one.id == request.path_params["order"]), None)
+        command = next((one for one in self._commands if one.id == request.path_params["command"]), None)
         if command is None or not await self._keep(done=command):
             raise NOT_PLANNED.error()
         return Operation(accepted=True, text=f"not planned any more: {command.what}")

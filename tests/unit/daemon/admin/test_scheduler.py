@@ -118,6 +118,8 @@ def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None:
         page = (await site.browse("GET", "/"))[1]
         assert "Drain node2 (control) Forget it" in words(page)
         assert f"/order/unplan?node=node1&amp;id={one['id']}&amp;what=Drain%20node2" in page
+        assert (await site.browse("POST", f"/order/unplan?node=node1&id={one['id']}"))[0] == 303
+        assert one["id"] not in [each["id"] for each in (await night.plans.show()).data]
 
     asyncio.run(story())
 
