@@ -8,9 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.errors import FarmError
 from farmd.config.farm import reader
 from farmd.config.farm.values import Profile
+from farmd.findings.catalogue.lab import (
+    HOST_IN_TWO_GROUPS,
+    LAB_PLAN_INVALID,
+    LAB_UNKNOWN_DEBIAN,
+    NO_LOAD_REPORT,
+    NO_SUCH_LAB_HOST,
+)
 from farmd.lab import packets, render
 from farmd.lab.chapters import DemoPromise
 from farmd.lab.demo import summary
@@ -21,6 +27,7 @@ from farmd.lab.plan import FIRST_CLIENT_PORT, VIP, VIP6, VIRTUAL_MAC, LabPlan, N
 from farmd.lab.probe import flows_of, owners, takeover
 from farmd.lab.serverdisk import sources_for
 from farmd.model.nodes import Role
+from tests.raising import raises_kind
 
 MAC1, MAC2 = bytes.fromhex("02fa00010001"), bytes.fromhex("02fa00010002")
 FLOW = Flow(ip_address("10.77.0.201"), 2000, VIP, 81)
@@ -32,7 +39,7 @@ FLOW6 = Flow(ip_address("fd77::201"), 2000, VIP6, 81)
     [{"name": "Upper"}, {"name": "a-b"}, {"name": "toolongname"}, {"nodes": 0}, {"networks": 3}, {"clients": 0}],
 )
 def test_impossible_shapes_are_refused(shape: dict[str, object]) -> None:
-    with pytest.raises(FarmError, match=r"Use|Ask"):
+    with raises_kind(LAB_PLAN_INVALID):
         LabPlan(**shape)  # type: ignore[arg-type]
 
 
@@ -51,7 +58,7 @@ def test_hosts_are_distinct_and_found_by_either_name() -> None:
     assert len(set(addresses)) == len(addresses)
     assert plan.host("n2") is plan.host("node2")
     assert plan.node_of_mac(plan.host("n2").links[1].mac) == "node2"
-    with pytest.raises(FarmError, match="node1"):
+    with raises_kind(NO_SUCH_LAB_HOST, host="nobody", known=[host.name for host in plan.hosts]):
         plan.host("nobody")
 
 
@@ -78,7 +85,7 @@ def test_a_split_cuts_every_pair_between_groups_and_none_within() -> None:
     assert ("node2", "client1") in pairs, "hosts that no group names belong to the first"
     assert ("gateway", "node1") in pairs
     assert not {("node1", "client1"), ("node2", "gateway"), ("node1", "node3")} & set(pairs)
-    with pytest.raises(FarmError, match="two groups"):
+    with raises_kind(HOST_IN_TWO_GROUPS, host="n1"):
         render.split_pairs(plan, [["node1"], ["n1"]])
 
 
@@ -177,7 +184,7 @@ Requests/sec:    500.25
 """
     result = parse(text)
     assert (result.succeeded, result.failed, result.per_second) == (995, 15, 500.25)
-    with pytest.raises(FarmError, match="no report"):
+    with raises_kind(NO_LOAD_REPORT):
         parse("unable to connect to 10.77.0.100:81 Connection refused")
 
 
@@ -192,7 +199,7 @@ def test_releases_and_network_managers_are_given_out_in_turn() -> None:
 
     assert [plan.debian_of(host) for host in plan.members] == [12, 13, 12]
     assert {plan.network_manager_of(host) for host in plan.members} == {NetworkManager.IFUPDOWN}
-    with pytest.raises(FarmError, match="no servers with Debian 11"):
+    with raises_kind(LAB_UNKNOWN_DEBIAN, debian=[11]):
         LabPlan(servers=True, debian=(11,))
 
 

@@ -16,6 +16,7 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.findings.catalogue.system import CGROUP_NOT_LISTED
 from farmd.host import cgroups, processes
 from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import gateway
@@ -23,6 +24,7 @@ from farmd.host.net import ethtool, interfaces, link_ioctl
 from farmd.host.vips import changes
 from farmd.model.interfaces import InterfaceFacts
 from farmd.modules import memory
+from tests.raising import raises_kind
 from tests.unit.host.test_watch import descriptors
 
 LACK = OSError(errno.ENOMEM, "Cannot allocate memory")
@@ -74,7 +76,7 @@ def test_a_kill_outlasts_a_passing_lack_and_fails_in_a_long_one(
     assert asyncio.run(group.kill()) == 2
     monkeypatch.setattr(cgroups, "_END_S", 0.05)
     monkeypatch.setattr(Path, "read_text", Mock(side_effect=LACK))
-    with pytest.raises(KernelError, match="cannot be listed"):
+    with raises_kind(CGROUP_NOT_LISTED, path=group.path, cause=LACK.strerror):
         asyncio.run(group.kill())
 
 
