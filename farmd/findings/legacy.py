@@ -163,3 +163,11 @@ def is_confirmation(revision: Mapping[str, Any]) -> bool:
     A stored revision has no field for that, and can gain none: each release must compute the same digest for it.
     """
     return bool(revision["why"] == f"revision {revision['number'] - 1} is confirmed")
+
+
+def cause_from_peer(failure: str) -> str:
+    """Why a pass or resync has failed on a mirror's other node, without the subject that this node's error repeats.
+
+    The agents of every release send each other that failure as one sentence.
+    """
+    return failure.removeprefix("the peer: ")

@@ -28,6 +28,7 @@ from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
 from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
+from farmd.findings.legacy import cause_from_peer
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.keys import Keys, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
@@ -362,7 +363,7 @@ def disk_errors(found: list[Difference]) -> list[bytes]:
 
 
 def _peer_error(cause: str) -> FarmError:
-    return PEER_FAILED.error(cause=cause.removeprefix("the peer: "))
+    return PEER_FAILED.error(cause=cause_from_peer(cause))
 
 
 @asynccontextmanager

@@ -27,10 +27,10 @@ def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_sou
     async def story() -> None:
         resync = Resync(CONFIG, None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
         async with resync._expecting_answer(1):
-            resync._on_answer({"token": 1, "error": "it has ended", "failed_on_source": failed_on_source})
-            raise PASS_FAILED.error(path="/srv/db", cause="it cannot be synced", remedy="Fix that")
+            resync._on_answer({"token": 1, "error": "the peer: it has ended", "failed_on_source": failed_on_source})
+            raise PASS_FAILED.error(path="/srv/db", cause="it has ended", remedy="Fix that")
 
-    with raises_variant(kind):
+    with raises_variant(kind, cause="it has ended"):
         asyncio.run(story())
 
 
