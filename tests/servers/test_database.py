@@ -109,7 +109,7 @@ def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: 
     here = primary(lab)
     there = other(here)
     shows(f"db {here} mirror PRIM Ready", f"db {there} mirror SECOND Ready")
-    assert f"--node {here} module" in lab.server("node3").run(["farmctl", "module", "swap", "db"]).stderr
+    assert f"farmctl --node {here} switchover db" in lab.server("node3").run(["farmctl", "module", "swap", "db"]).stderr
     database.must(lab, there, "farmctl", "module", "stop", "db")
     shows("NOT HEALTHY", f"db is stopped on {there}, so it would not take over")
     database.must(lab, there, "farmctl", "module", "start", "db")
