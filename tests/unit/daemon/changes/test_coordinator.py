@@ -963,10 +963,7 @@ def test_a_change_that_no_server_can_write_is_not_called_made(tmp_path: Path, mo
         asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", alone=True))
 
 
-def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("farmd.daemon.changes.coordinator._ASK_S", 0.01)
+def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     late = cluster.keepers["node2"]
     cluster.away = {"node2"}
@@ -978,17 +975,11 @@ def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_i
     assert late.unfit is not None
     assert "No space left" in late.unfit[1]
 
-    async def watch_alone() -> None:
-        watching = asyncio.create_task(late.watch([]))
-        with pytest.MonkeyPatch.context() as full:
-            fill_disk(full, late)
-            await asyncio.sleep(0.1)
-        async with asyncio.timeout(10):
-            while late.archive.newest() is None:  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
-        watching.cancel()
-
-    asyncio.run(watch_alone())
+    with pytest.MonkeyPatch.context() as full:
+        fill_disk(full, late)
+        asyncio.run(late.keep_up([]))
+    asyncio.run(late.keep_up([]))
+    assert late.archive.newest() is not None
     asyncio.run(late.catch_up(late.here()[0].members[:1]))
     assert late.newest().number == 1
 
@@ -1119,7 +1110,7 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
 def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, serves: bool
 ) -> None:
-    keeper, request = cluster.keepers["node0"], AsyncMock()
+    keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
     view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
     api = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")

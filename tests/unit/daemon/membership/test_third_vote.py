@@ -19,6 +19,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.warnings import warnings
 from farmd.daemon.membership import third_vote
 from farmd.daemon.membership.third_vote import Marks, StoreChange, ThirdVoteController
+from farmd.findings.catalogue.changes import OLD_STORE_NEEDED
 from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
 from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
 from farmd.model.nodes import MemberState, NodeId
@@ -243,7 +244,7 @@ def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_neede
     change = StoreChange(MagicMock(current=old, newest=new), AsyncMock(return_value=report(view())))
 
     assert "still the old store file:/a" in str(asyncio.run(change.finding()))
-    assert "Keep the old store running" in warnings(old.config, new.config)
+    assert OLD_STORE_NEEDED() in warnings(old.config, new.config)
 
 
 def test_a_read_does_not_hide_that_the_vote_could_not_be_written() -> None:

@@ -273,17 +273,17 @@ def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module:
 def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
     (tmp_path / "m").mkdir()
-    monkeypatch.setattr(mirrors, "order", order := AsyncMock())
+    monkeypatch.setattr(mirrors, "command", command := AsyncMock())
 
     async def stop() -> None:
         async with mirrors._process("m")._starting:
             stopping = asyncio.create_task(mirrors.stop("m", {}))
             await asyncio.sleep(0)
-            order.assert_not_awaited()
+            command.assert_not_awaited()
         await stopping
 
     asyncio.run(stop())
-    order.assert_awaited_once()
+    command.assert_awaited_once()
 
 
 def test_writes_that_wait_for_the_arbiter_are_an_error() -> None:
