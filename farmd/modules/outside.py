@@ -29,8 +29,8 @@ class EmitWithCause(Protocol):
 class GiveClients(Protocol):
     """Gives the module's clients to this node, or away from it, with the reason."""
 
-    def __call__(self, serves: bool, reason: str, *, is_ordered: bool) -> None:
-        """`is_ordered`: no failure and no bad check is the reason. Never raises."""
+    def __call__(self, serves: bool, reason: str, *, is_commanded: bool) -> None:
+        """`is_commanded`: no failure and no bad check is the reason. Never raises."""
 
 
 class OtherNodes(Protocol):

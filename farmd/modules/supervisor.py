@@ -442,7 +442,7 @@ class ModuleSupervisor:
             self.machine.well()
         if wanted is not self.serving:
             self.serving = wanted
-            self._outside.serve(wanted, reason, is_ordered=not self._cause and not bad)
+            self._outside.serve(wanted, reason, is_commanded=not self._cause and not bad)
 
     def _needs(self) -> dict[str, list[str]]:
         """For an event's data, if the module checks other modules: those that are not ready."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders from one node to another, and to all at once."""
+"""Commands from one node to another, and to all at once."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.messages import ClusterMessage
-from farmd.cluster.protocol.values.settings import Orders, Settings
+from farmd.cluster.protocol.values.settings import Overrides, Settings
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
@@ -63,7 +63,7 @@ class Host:
     writing: VoterSet | None = None
     voter_set: VoterSet | None = None
     """On disk: the last `Remember`."""
-    orders: Orders = field(default_factory=Orders)
+    overrides: Overrides = field(default_factory=Overrides)
     """On disk: what the last started view said of nodes. Few tests have it."""
     active: ConfigId = NO_CONFIG
     """In the kernel: by which tables the filter goes."""

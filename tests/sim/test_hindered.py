@@ -108,7 +108,7 @@ def test_after_restarts_in_turn_no_node_gets_the_clients_of_all() -> None:
     """A person orders them, so nobody waits longer because of the restarts of yesterday."""
     world = formed(Farm(3))
     for node in (N0, N1, N2) * 3:
-        world.hinder(node, 0, True, Unavailability.NOT_WELL, is_ordered=True)
+        world.hinder(node, 0, True, Unavailability.NOT_WELL, is_commanded=True)
         wait(world, 30 * MS)
         world.hinder(node, 0, False, Unavailability.NOT_WELL)
         wait(world, 500 * MS)

@@ -11,7 +11,7 @@ import pytest
 from farmd.cluster.protocol.serving import planes_under
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, SetWeight
-from farmd.cluster.protocol.values.settings import Orders
+from farmd.cluster.protocol.values.settings import Overrides
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.planes import Planes
@@ -277,7 +277,7 @@ def test_a_farm_that_loses_all_power_still_knows_what_people_wanted() -> None:
     wait(world, SECOND)
     view = status(world, 0).view
     for name, host in world.hosts.items():
-        host.orders = Orders(view.drained, view.weights)  # The daemon has written that down.
+        host.overrides = Overrides(view.drained, view.weights)  # The daemon has written that down.
         world.power_off(name)
     for name in world.hosts:
         world.boot(name)

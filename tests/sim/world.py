@@ -210,7 +210,7 @@ class World:
         *older, newest = (host.files[file] for file in sorted(host.files))
         host.tables = {host.active, *host.files}
         local = host.clock.local(self.now_ns)
-        newest = replace(newest, orders=host.orders)
+        newest = replace(newest, overrides=host.overrides)
         host.node = Node(
             newest, boot, local, voter_set=host.voter_set, older=older[0] if older else None, handover=handover
         )
@@ -344,12 +344,12 @@ class World:
         count: int,
         hindrance: Unavailability = Unavailability.NO_LISTENER,
         *,
-        is_ordered: bool = False,
+        is_commanded: bool = False,
     ) -> None:
         """So many rules of a group have nobody who listens on this node; 0 or False: all are well."""
         if (node := self._running(name)) is not None:
             self._execute(
-                self.hosts[name], node.hinder(self._local(name), group, hindrance, count, is_ordered=is_ordered)
+                self.hosts[name], node.hinder(self._local(name), group, hindrance, count, is_commanded=is_commanded)
             )
 
     def _running(self, name: NodeId) -> Node | None:

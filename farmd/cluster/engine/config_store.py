@@ -18,7 +18,7 @@ from farmd.cluster.engine.settings.engine_config import EngineConfig, has_third_
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.values.binary import read_voter_set
-from farmd.cluster.protocol.values.settings import Orders
+from farmd.cluster.protocol.values.settings import Overrides
 from farmd.config.farm import reader
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.keyring import KeyRing
@@ -61,7 +61,7 @@ class ConfigStore:
     def __init__(self, state_dir: Path) -> None:
         self._folder = state_dir / "configurations"
         self._voters = state_dir / "voters"
-        self._orders = state_dir / "orders.json"
+        self._overrides = state_dir / "orders.json"
 
     def keep(self, known: KeyedConfig) -> None:
         """Write `known` to the disk. Raises OSError."""
@@ -102,22 +102,22 @@ class ConfigStore:
                 ports.add(with_agreed(newest, path.read_text()).port)
         return ports
 
-    def orders(self, newest: ConfigId) -> Orders:
-        """What `write_orders` got last; without the weights if they were set under another configuration."""
+    def overrides(self, newest: ConfigId) -> Overrides:
+        """What `write_overrides` got last; without the weights if they were set under another configuration."""
         with suppress(OSError, ValueError, LookupError, TypeError):
-            data = json.loads(self._orders.read_text())
+            data = json.loads(self._overrides.read_text())
             weights = tuple(map(bytes.fromhex, data["weights"])) if data["file"] == f"{newest:016x}" else ()
-            return Orders(frozenset(map(NodeId, data["drained"])), weights)
-        return Orders()
+            return Overrides(frozenset(map(NodeId, data["drained"])), weights)
+        return Overrides()
 
-    def write_orders(self, config_id: ConfigId, orders: Orders) -> None:
+    def write_overrides(self, config_id: ConfigId, overrides: Overrides) -> None:
         """Write them durably. Raises OSError."""
         data = {
             "file": f"{config_id:016x}",
-            "drained": sorted(orders.drained),
-            "weights": [table.hex() for table in orders.weights],
+            "drained": sorted(overrides.drained),
+            "weights": [table.hex() for table in overrides.weights],
         }
-        replace_file(self._orders, json.dumps(data).encode())
+        replace_file(self._overrides, json.dumps(data).encode())
 
     def voter_set(self) -> str | None:
         """The voter set on this disk, as `write_voter_set` got it. None: there is none, or it is damaged or
@@ -167,8 +167,8 @@ class EngineStart:
         if older is not None and _needs_peers(older.config, newest.config):
             configs.reverse()
         if configs:
-            orders = shelf.orders(configs[0].settings.config_id)
-            configs[0] = replace(configs[0], settings=replace(configs[0].settings, orders=orders))
+            overrides = shelf.overrides(configs[0].settings.config_id)
+            configs[0] = replace(configs[0], settings=replace(configs[0].settings, overrides=overrides))
         return cls(tuple(configs), None if text is None else read_voter_set(text))
 
     def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:

@@ -41,11 +41,11 @@ from farmd.cluster.engine.net.second_farm import open_transport
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import Channel, Opened
 from farmd.cluster.engine.offers import Offers
-from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import OverloadGuard, go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
+from farmd.cluster.engine.requests import request_of
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.stopping import GentleStop
@@ -324,8 +324,8 @@ class Engine:
                 case Halt():
                     self._stop.set()
 
-    def _hinder(self, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
-        self._execute(self._node.hinder(self._catch_up(), group, cause, count, is_ordered=is_ordered))
+    def _hinder(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
+        self._execute(self._node.hinder(self._catch_up(), group, cause, count, is_commanded=is_commanded))
 
     def _emit(self, event: Event) -> None:
         log(self._config.me.name, event.type, event.text)
@@ -375,8 +375,8 @@ class Engine:
             case "pulse" | "connections" | "forget-held":
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
             case "hinder":
-                is_ordered = arguments.get("ordered", False)
-                self._hinder(arguments["group"], Unavailability.NOT_WELL, arguments["there"], is_ordered=is_ordered)
+                is_commanded = arguments.get("ordered", False)
+                self._hinder(arguments["group"], Unavailability.NOT_WELL, arguments["there"], is_commanded=is_commanded)
             case "silent" if self._listeners is not None:
                 self._listeners.examine(arguments["rules"])
             case "unanswered" if self._listeners is not None:

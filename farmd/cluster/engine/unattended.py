@@ -66,7 +66,7 @@ _NO_FILTER = FilterControls()
 class HinderGroup(Protocol):
     """Says of a group whether an unavailability is there."""
 
-    def __call__(self, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
+    def __call__(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
         """See `Node.hinder`."""
 
 
@@ -245,9 +245,9 @@ class Unattended:
 
     def _say(self, there: bool) -> None:
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
-        is_ordered = not self._server.is_called
+        is_commanded = not self._server.is_called
         for group in range(len(self._node.status(boot_ns()).planes)):
-            self._hinder(group, Unavailability.UNATTENDED, there, is_ordered=is_ordered)
+            self._hinder(group, Unavailability.UNATTENDED, there, is_commanded=is_commanded)
 
 
 def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> bool:

@@ -15,10 +15,10 @@ from farmd.model.unavailability import Unavailability
 
 
 def hinder(
-    state: State, now_ns: int, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False
+    state: State, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
 ) -> None:
     """See `Fitness.change`; the filter hears of it, too."""
-    state.fitness.change(now_ns, group, cause, count, is_ordered=is_ordered)
+    state.fitness.change(now_ns, group, cause, count, is_commanded=is_commanded)
     guard(state)
 
 

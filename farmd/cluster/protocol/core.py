@@ -311,10 +311,10 @@ class Node:
         return self._tick(now_ns)
 
     def hinder(
-        self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False
+        self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
     ) -> list[Command]:
         """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
-        hinder(self._state, now_ns, group, cause, count, is_ordered=is_ordered)
+        hinder(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
         beat(self._state, now_ns)
         return self._tick(now_ns)
 

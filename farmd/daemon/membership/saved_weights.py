@@ -11,7 +11,7 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Depart
-from farmd.cluster.protocol.values.settings import Orders
+from farmd.cluster.protocol.values.settings import Overrides
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -36,7 +36,7 @@ class SavedWeights(Controller):
         super().__init__()
         self._config, self._engine, self._store = config, engine, store
         self._wants_to_leave = wants_to_leave
-        self._kept: Orders | None = None
+        self._kept: Overrides | None = None
 
     async def step(self) -> StepResult:
         """Save what the present view says. Until that has worked, try again each second."""
@@ -49,15 +49,15 @@ class SavedWeights(Controller):
         is_forgotten = me in view.departures.waiting and not self._wants_to_leave() and not report.is_stopping
         if is_forgotten:
             await self._engine.request(Depart(me, is_wanted=False))
-        if (orders := self._orders(view)) != self._kept:
-            await asyncio.to_thread(self._store.write_orders, view.config_id, orders)
-            self._kept = orders
+        if (overrides := self._overrides(view)) != self._kept:
+            await asyncio.to_thread(self._store.write_overrides, view.config_id, overrides)
+            self._kept = overrides
         return not is_forgotten
 
-    def _orders(self, view: View) -> Orders:
+    def _overrides(self, view: View) -> Overrides:
         """What to save of `view`. The owner of a module that runs on one node is not saved, but chosen again."""
         weights = (
             weights_table(self._config.weights[group.index]) if group.name in self._config.single else said
             for group, said in zip(self._config.groups, view.weights, strict=True)
         )
-        return Orders(view.drained_by_command, tuple(weights))
+        return Overrides(view.drained_by_command, tuple(weights))

@@ -162,7 +162,7 @@ class LightModule(Controller):
         able = machine.wanted and not machine.waits_for and not steps_back and not is_aside
         # A new farmd does not call a node healthy again before its checks have answered.
         if (seen.me in seen.able) is not able and not (able and machine.unsure):
-            await self._engine.set_health(self._group, is_healthy=bool(able), is_ordered=is_aside)
+            await self._engine.set_health(self._group, is_healthy=bool(able), is_commanded=is_aside)
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. For the same

@@ -434,7 +434,7 @@ class MirrorModule(Controller):
         if group is None or not self._engine.goes_by_our_config(report):
             return True
         if (report.hindrance(self._config.me.id, group) is Unavailability.NOT_WELL) is wanted:
-            await self._engine.set_health(group, is_healthy=wanted, is_ordered=True)
+            await self._engine.set_health(group, is_healthy=wanted, is_commanded=True)
         is_heard = report.view is not None and self._peer.id in report.view.members
         self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Unavailability.NONE
         return self._peer_said < Unavailability.NOT_WELL

@@ -159,9 +159,9 @@ class SharedPaths(Controller):
             is_hindered = report.hindrance(config.me.id, group.index) >= Unavailability.NOT_WELL
             if group.index in groups:
                 if self._gate.is_closed and not is_hindered:
-                    await self._engine.set_health(group.index, is_healthy=False, is_ordered=True)
+                    await self._engine.set_health(group.index, is_healthy=False, is_commanded=True)
             elif is_hindered and group.name not in modules:
-                await self._engine.set_health(group.index, is_healthy=True, is_ordered=True)
+                await self._engine.set_health(group.index, is_healthy=True, is_commanded=True)
 
     async def _clear_up(self) -> StepResult:
         await self._apply_gate(await self._engine.report())

@@ -51,7 +51,7 @@ class _Intent:
     reason: str
     since_s: float | None = None
     """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
-    is_ordered: bool = False
+    is_commanded: bool = False
     """A person asked for this; nothing has failed."""
 
 
@@ -113,13 +113,13 @@ class ModuleShares(Controller):
         if has_rival is not None:
             self._has_rival[name] = has_rival
 
-    def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_ordered: bool) -> None:
+    def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
         """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 self._emit_about(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
-            self._intents[module.name] = _Intent(module, serves, reason, since_s, is_ordered)
+            self._intents[module.name] = _Intent(module, serves, reason, since_s, is_commanded)
             self.wake()
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
             self._emit_about(module.name, "module.share", "is healthy", cause=reason, serves=True)
@@ -152,7 +152,7 @@ class ModuleShares(Controller):
         if is_hindered and group in self._engine.withheld:  # So that `when_all_fail` holds for old files, too.
             intent = replace(intent, serves=False)
         if is_hindered is intent.serves:
-            await self._engine.set_health(group, is_healthy=intent.serves, is_ordered=intent.is_ordered)
+            await self._engine.set_health(group, is_healthy=intent.serves, is_commanded=intent.is_commanded)
         if report.view is not None:
             await self._weigh(group, intent, report, report.view.weights[group][me])
 

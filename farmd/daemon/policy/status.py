@@ -311,8 +311,12 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
         return
     for group in config.groups:
         weights = view.weights[group.index]
-        is_ordered = all(node in view.drained or not weights[node] for node in view.members)
-        if is_ordered and group.name not in modules and not any(view.weight(group.index, one) for one in view.members):
+        is_commanded = all(node in view.drained or not weights[node] for node in view.members)
+        if (
+            is_commanded
+            and group.name not in modules
+            and not any(view.weight(group.index, one) for one in view.members)
+        ):
             yield GROUP_UNSERVED(group=group.name)
 
 

@@ -158,10 +158,10 @@ class EngineSupervisor(EngineClient):
         view = replace(view, weights=weights[:groups], owners=owners[:groups])
         return replace(report, view=view, planes=(report.planes + (CLOSED,) * groups)[:groups])
 
-    async def set_health(self, group: int, *, is_healthy: bool, is_ordered: bool = False) -> None:
+    async def set_health(self, group: int, *, is_healthy: bool, is_commanded: bool = False) -> None:
         """Does nothing for a healthy module whose group is `withheld`. The module says it again a moment later."""
         if not (is_healthy and group in self.withheld):
-            await super().set_health(group, is_healthy=is_healthy, is_ordered=is_ordered)
+            await super().set_health(group, is_healthy=is_healthy, is_commanded=is_commanded)
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
         """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""

@@ -13,8 +13,8 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
 from farmd.cluster.engine.longest_pauses import SeenPauses
-from farmd.cluster.engine.orders import arguments_of
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.requests import arguments_of
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.rules import Address
@@ -67,9 +67,9 @@ class EngineClient(ABC):
             return None
         raise COMMAND_OVERTAKEN.error(command=arguments_of(request)["kind"])
 
-    async def set_health(self, group: int, *, is_healthy: bool, is_ordered: bool = False) -> None:
-        """Say whether the group's module can serve on this node. `is_ordered`: a person has changed that."""
-        await self.ask("hinder", group=group, there=not is_healthy, ordered=is_ordered)
+    async def set_health(self, group: int, *, is_healthy: bool, is_commanded: bool = False) -> None:
+        """Say whether the group's module can serve on this node. `is_commanded`: a person has changed that."""
+        await self.ask("hinder", group=group, there=not is_healthy, ordered=is_commanded)
 
     async def set_host(self, *, serves: bool) -> None:
         """Say whether this host can answer clients."""

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, cast
 from farmd.base.errors import DaemonUnreachable
 from farmd.base.net.rpc import ANSWER_S
 from farmd.base.net.rpc_format import Message
-from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport, PeerReport
+from farmd.cluster.engine.requests import request_of
 from farmd.cluster.protocol.core import Node
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.membership.third_vote import ThirdVoteController
@@ -102,8 +102,8 @@ class _Engine(EngineClient):
         if what == "request":
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
-            count, is_ordered = arguments["there"], arguments["ordered"]
-            world.hinder(host.id, arguments["group"], count, Unavailability.NOT_WELL, is_ordered=is_ordered)
+            count, is_commanded = arguments["there"], arguments["ordered"]
+            world.hinder(host.id, arguments["group"], count, Unavailability.NOT_WELL, is_commanded=is_commanded)
         elif "until_ns" in arguments:
             world._execute(host, node.vote(now_ns, arguments["until_ns"]))
         return {"wanted": self._server.wants_vote, "boot": host.boots}

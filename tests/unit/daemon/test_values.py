@@ -107,7 +107,7 @@ def with_files(report: EngineReport, *files: ConfigId) -> EngineReport:
 
 
 def test_a_group_whose_clients_no_node_takes_is_an_error() -> None:
-    """Orders that were given at the same moment on several nodes are each allowed, and together too many."""
+    """Commands that were given at the same moment on several nodes are each allowed, and together too many."""
     drained = farms.view(drained=frozenset(farms.NODES))
     first, second, *_ = problems(farms.report(drained))
     assert first.startswith("error: no node takes new clients of group default: ")

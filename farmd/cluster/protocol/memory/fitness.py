@@ -34,16 +34,16 @@ class Fitness:
         self.burdens = b""
         """For heartbeats: the burden of each group, without zeros at the end."""
 
-    def change(self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_ordered: bool = False) -> None:
+    def change(self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
         """`cause` now affects `count` rules of `group`; 0 or False: none.
 
-        `is_ordered`: a person wants it, for example a restart. That makes no later hold-down longer.
+        `is_commanded`: a person wants it, for example a restart. That makes no later hold-down longer.
         """
         before = self._rules(group)
         self.there[group, cause] = count
         now = self._rules(group)
         if now > before:
-            if not before and not is_ordered:
+            if not before and not is_commanded:
                 self._hold_down.failed(now_ns, group)
             self._until_ns.pop(group, None)
         elif now < before:

@@ -184,8 +184,8 @@ class State:
         self.view = View(
             NO_BALLOT,
             frozenset(),
-            settings.orders.drained & settings.nodes,
-            settings.orders.weights or settings.weights,
+            settings.overrides.drained & settings.nodes,
+            settings.overrides.weights or settings.weights,
             owners,
             settings.config_id,
             voter_set,

@@ -23,7 +23,7 @@ connections that it has counted in that view, and a new configuration first rest
 
 
 @dataclass(frozen=True, slots=True)
-class Orders:
+class Overrides:
     """The drains and weights of the last view that this node knew. A farm that starts over keeps them."""
 
     drained: frozenset[NodeId] = frozenset()
@@ -66,7 +66,7 @@ class Settings:
     names: Mapping[NodeId, str] = field(default_factory=dict)
     """For the text of events; a node without a name is called by its number."""
 
-    orders: Orders = Orders()
+    overrides: Overrides = Overrides()
     """The drains and weights with which an engine starts."""
 
     def __post_init__(self) -> None:

@@ -347,7 +347,7 @@ def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) ->
     node, hinder = Mock(), Mock()
     node.status.return_value.planes = [Mock()]
     unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, hinder, Mock(), Mock())._say(True)
-    hinder.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_ordered=not hangs)
+    hinder.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_commanded=not hangs)
 
 
 def test_a_signal_makes_the_deputy_write_nothing() -> None:

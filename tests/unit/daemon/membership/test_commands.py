@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders that one node cannot carry out alone. farmd passes them on, so that API and console can give them, too."""
+"""Commands that one node cannot carry out alone. farmd passes them on, so that API and console can give them, too."""
 
 from __future__ import annotations
 

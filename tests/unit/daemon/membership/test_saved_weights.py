@@ -15,12 +15,12 @@ import pytest
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused
 from farmd.cluster.engine.config_store import ConfigStore
-from farmd.cluster.engine.orders import request_of
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.requests import request_of
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Ready, RequestId, SetWeight
-from farmd.cluster.protocol.values.settings import Orders
+from farmd.cluster.protocol.values.settings import Overrides
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.membership.leave import Departure
@@ -86,9 +86,9 @@ def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path:
     assert engine.view.drained == {TWO, THREE}, "but node3 may be about to shut down, as all others"
     assert asyncio.run(keeper_of(config, engine)._save(engine.said))
     configured = weights_table(config.weights[1])
-    assert store.orders(farms.FILE) == Orders(frozenset({TWO}), (SET, configured))
-    assert store.orders(ConfigId(1)) == Orders(frozenset({TWO})), "another configuration has other groups"
-    assert ConfigStore(tmp_path / "none").orders(farms.FILE) == Orders()
+    assert store.overrides(farms.FILE) == Overrides(frozenset({TWO}), (SET, configured))
+    assert store.overrides(ConfigId(1)) == Overrides(frozenset({TWO})), "another configuration has other groups"
+    assert ConfigStore(tmp_path / "none").overrides(farms.FILE) == Overrides()
 
 
 def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:

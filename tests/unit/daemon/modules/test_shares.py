@@ -78,17 +78,17 @@ def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None
     async def work() -> None:
         engine = Weights(tmp_path)
         (tmp_path / "state").mkdir()
-        engine.shares.want(SLOW, True, "", is_ordered=False)
+        engine.shares.want(SLOW, True, "", is_commanded=False)
         engine.set(50)
         assert await engine.poll() == 50, "a person's weight looks like a step"
         engine.set(100)
-        engine.shares.want(SLOW, False, "", is_ordered=False)
-        engine.shares.want(SLOW, True, "", is_ordered=False)
+        engine.shares.want(SLOW, False, "", is_commanded=False)
+        engine.shares.want(SLOW, True, "", is_commanded=False)
         assert await engine.poll() < 100
-        engine.farmd().want(SLOW, True, "", is_ordered=False)
+        engine.farmd().want(SLOW, True, "", is_commanded=False)
         assert await engine.poll() == 100, "another farmd ends what the last one began"
         engine.set(40)
-        engine.shares.want(SLOW, True, "", is_ordered=False)
+        engine.shares.want(SLOW, True, "", is_commanded=False)
         assert await engine.poll() < 40
         await asyncio.sleep(SLOW.slow_start_s)
         assert await engine.poll() == 40
@@ -99,13 +99,13 @@ def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None
 def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
     async def work() -> None:
         engine = Weights(tmp_path)
-        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        engine.shares.want(REFUSES, True, "", is_commanded=False)
         engine.set(0)
         assert await engine.poll() == 0
         engine.set(70)
-        engine.shares.want(REFUSES, False, "", is_ordered=False)
+        engine.shares.want(REFUSES, False, "", is_commanded=False)
         assert await engine.poll() == 0
-        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        engine.shares.want(REFUSES, True, "", is_commanded=False)
         assert await engine.poll() == 70
 
     asyncio.run(work())
@@ -114,7 +114,7 @@ def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tm
 def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -> None:
     async def work() -> None:
         engine = Weights(tmp_path)
-        engine.shares.want(SLOW, True, "", is_ordered=False)
+        engine.shares.want(SLOW, True, "", is_commanded=False)
         await engine.poll()
         assert engine.others_serve
         ill = (Unavailability.NONE, Unavailability.NOT_WELL)
@@ -134,9 +134,9 @@ def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Path) -> 
             told.append(text)
 
         shares = ModuleShares(farms.config(tmp_path), engine, tell, lambda *_: None)
-        shares.want(SLOW, False, "the module is STOP (Transient)", is_ordered=False)
+        shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
         assert told == []
-        shares.want(SLOW, True, "", is_ordered=False)
+        shares.want(SLOW, True, "", is_commanded=False)
         assert told == ["takes its share of the clients"]
 
     asyncio.run(work())
@@ -149,7 +149,7 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
         async def ask(self, what: str, **arguments: Any) -> None:
             await super().ask(what, **arguments)
             if not asked:
-                self.shares.want(ModuleConfig("default", Path()), False, "", is_ordered=False)
+                self.shares.want(ModuleConfig("default", Path()), False, "", is_commanded=False)
             asked.append(arguments["group"])
             await asyncio.sleep(0)
 
@@ -158,7 +158,7 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
 
     async def work() -> None:
         engine = Busy(tmp_path)
-        engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_ordered=False)
+        engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_commanded=False)
         running = asyncio.create_task(engine.shares.run())
         await asyncio.wait([running], timeout=0.05)
         running.cancel()
@@ -182,7 +182,7 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         engine = FakeEngine(report, asked)
         shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
         shares.add_pair("heavy", AsyncMock(side_effect=[register]), AsyncMock(return_value=has_rival))
-        shares.want(DATABASE, True, "", is_ordered=False)
+        shares.want(DATABASE, True, "", is_commanded=False)
         await shares._bring(GROUP, shares._intents["heavy"], report)
         await shares._tasks.wait()
         return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
@@ -195,7 +195,7 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
     told: list[object] = []
     shares = ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *said, **_: told.append(said), lambda *_: None)
     for serves in (True, False, True):  # At first farmd finds it running.
-        shares.want(replace(DATABASE, name="guest"), serves, "", is_ordered=False)
+        shares.want(replace(DATABASE, name="guest"), serves, "", is_commanded=False)
     assert told == [("guest", "module.share", "is healthy")]
 
 
@@ -206,7 +206,7 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
     )
 
     async def yields(weight_there: int, *, has_rival: bool) -> bool:
-        shares.want(DATABASE, True, "", is_ordered=False)
+        shares.want(DATABASE, True, "", is_commanded=False)
         shares.add_pair("heavy", AsyncMock(), AsyncMock(return_value=has_rival))
         table = weights_table({farms.NODES[1]: weight_there})
         return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
@@ -218,7 +218,7 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
 def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) -> None:
     async def work() -> None:
         engine = Weights(tmp_path)
-        engine.shares.want(REFUSES, True, "", is_ordered=False)
+        engine.shares.want(REFUSES, True, "", is_commanded=False)
         engine.withheld = frozenset({GROUP})
         assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
         await engine.ask("hinder", there=True)

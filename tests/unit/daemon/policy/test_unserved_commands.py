@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders that look harmless, and after which nobody would serve."""
+"""Commands that look harmless, and after which nobody would serve."""
 
 from __future__ import annotations
 

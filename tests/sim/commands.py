@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""People give one order after the other, on any nodes, in bad weather. No started view may undo the last one.
+"""People give one command after the other, on any nodes, in bad weather. No started view may undo the last one.
 
 The observer reads only what people can read: started views, and whether a node still asks.
 """
@@ -20,25 +20,25 @@ _STORM_NS, _AFTER_NS = 5 * SECOND, 4 * SECOND
 
 @dataclass(slots=True)
 class Person:
-    """Gives orders about one thing: the drain of `node`, or its weight."""
+    """Gives commands about one thing: the drain of `node`, or its weight."""
 
     node: NodeId
     is_weight: bool
     wanted: int
     asked: NodeId | None = None
-    """The node that has the last order, until the person knows that it is carried out."""
+    """The node that has the last command, until the person knows that it is carried out."""
     is_news: bool = False
-    """The last order changes something for sure, so the person may see it in any node's view."""
+    """The last command changes something for sure, so the person may see it in any node's view."""
     since: Ballot = NO_BALLOT
-    """From this view on the last order must hold."""
+    """From this view on the last command must hold."""
     next_ns: int = 0
 
     def reads(self, view: View) -> int:
         return view.weights[0][self.node] if self.is_weight else self.node in view.drained
 
 
-class Orders:
-    """One seed. `done` counts the orders that were carried out."""
+class Commands:
+    """One seed. `done` counts the commands that were carried out."""
 
     def __init__(self, seed: int) -> None:
         self.world: World = formed(Farm(3 + seed % 3, wire=seed % 8 == 0), seed)
@@ -49,7 +49,7 @@ class Orders:
         self._people = [Person(first, False, 0), Person(second, True, 100)]
 
     def ride(self) -> None:
-        """Raises AssertionError if an order is undone, or is never carried out."""
+        """Raises AssertionError if a command is undone, or is never carried out."""
         world, rng, network = self.world, self._random, self.world.network
         network.loss, network.duplication = rng.choice((0.0, 0.05, 0.2)), 0.1
         network.late, network.late_ns = rng.choice((0.0, 0.1)), rng.choice((100, 1500)) * MS
@@ -70,7 +70,7 @@ class Orders:
         assert [person for person in self._people if person.asked is not None] == []
 
     def _order(self, person: Person) -> None:
-        """Whoever does not wait for the last order gives the next one on the same node."""
+        """Whoever does not wait for the last command gives the next one on the same node."""
         world, rng = self.world, self._random
         name = rng.choice(self._names) if person.asked is None else person.asked
         if world.hosts[name].node is None:
@@ -107,7 +107,7 @@ class Orders:
         world.at(world.now_ns + self._random.randrange(20, 300) * MS, world.network.cut.clear)
 
     def _replace_an_engine(self) -> None:
-        """Mostly the leader's, by a crash or by an heir. A node that a person waits for would forget the order."""
+        """Mostly the leader's, by a crash or by an heir. A node that a person waits for would forget the command."""
         world, rng = self.world, self._random
         name = rng.choice((self._names[0], self._names[0], rng.choice(self._names)))
         if any(person.asked == name for person in self._people):

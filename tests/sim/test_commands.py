@@ -16,7 +16,7 @@ from farmd.cluster.protocol.values.requests import Drain, Ready, RequestId, SetW
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 from tests.sim.calm import formed, status, wait
-from tests.sim.orders import Orders
+from tests.sim.commands import Commands
 from tests.sim.patching import Patch, patched
 from tests.sim.world import MS, SECOND, Farm
 
@@ -25,7 +25,7 @@ N0, N1, N2 = map(NodeId, range(3))
 
 @pytest.mark.long
 def test_no_view_undoes_the_last_order() -> None:
-    storms = [Orders(seed) for seed in range(8)]
+    storms = [Commands(seed) for seed in range(8)]
     for storm in storms:
         storm.ride()
     assert sum(storm.done for storm in storms) > 150
@@ -57,7 +57,7 @@ MUTANTS: dict[str, tuple[Patch, int]] = {
 def test_a_missing_safeguard_is_noticed(mutant: str) -> None:
     patch, seed = MUTANTS[mutant]
     with patched([patch]), pytest.raises(AssertionError, match="has ordered last"):
-        Orders(seed).ride()
+        Commands(seed).ride()
 
 
 def test_a_node_that_has_missed_the_view_of_its_request_does_not_undo_the_next_one() -> None:
