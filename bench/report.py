@@ -7,6 +7,7 @@ import json
 import math
 import os
 import platform
+import shlex
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -64,7 +65,7 @@ def publish(name: str, data: Mapping[str, Any]) -> Path:
     """Write `results/<name>.json` with the figures, the machine and the command; returns where."""
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{name}.json"
-    command = " ".join(["python", "-m", f"bench.{Path(sys.argv[0]).stem}", *sys.argv[1:]])
+    command = shlex.join(["python", "-m", f"bench.{Path(sys.argv[0]).stem}", *sys.argv[1:]])
     path.write_text(json.dumps({"bench": name, "command": command, "host": host_facts(), **data}, indent=2) + "\n")
     return path
 
