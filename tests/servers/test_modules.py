@@ -143,13 +143,14 @@ def test_a_unit_has_its_own_settings_again_when_its_module_no_longer_gives_it_an
         return server.run(["systemctl", "show", "--value", "--property=Nice", "one", "two"]).stdout.split()
 
     for unit in ("one", "two"):
-        server.path(f"/etc/systemd/system/{unit}.service").write_text("[Service]\nExecStart=/bin/sleep infinity\n")
+        own = "[Service]\nExecStart=/bin/sleep infinity\nNice=1\n"  # The default is that of whoever runs the tests.
+        server.path(f"/etc/systemd/system/{unit}.service").write_text(own)
     add("one", "two")
     Farm(lab).wait("both have the module's settings", lambda: nice() == ["5", "5"])
     add("two")
-    Farm(lab).wait("one has its own settings", lambda: nice() == ["0", "5"])
+    Farm(lab).wait("one has its own settings", lambda: nice() == ["1", "5"])
     said(lab, "module", "remove", "nice")
-    Farm(lab).wait("both have their own settings", lambda: nice() == ["0", "0"])
+    Farm(lab).wait("both have their own settings", lambda: nice() == ["1", "1"])
 
 
 def test_modules_are_there_again_after_a_reboot(lab: Lab) -> None:
