@@ -57,7 +57,7 @@ class KeptHost:
         facts = self.host.run(interfaces.facts, self.config.interfaces)
         self.keeper = HostController(self.config, bytes(16), None, facts, self.engine, list, self.tell)
         self.keeper._reach = None
-        self.keeper._unserved = AsyncMock(silent=(), untold=())
+        self.keeper._unserved = AsyncMock(silent=(), unreported=())
 
     def after(self, seconds: int) -> tuple[bool, str]:
         """Whether the engine was told that the host serves, and the problems in `status`."""
