@@ -156,18 +156,46 @@ def test_a_server_goes_back_if_something_new_is_wrong(
         "seq": "echo 1 2 3",  # Its tries.
         **dict.fromkeys(("dpkg", "dpkg-query"), ""),
     }
-    (tmp_path / "bin").mkdir()
+
+    assert run_upgrade_server(tmp_path, stubs).startswith(end)
+
+
+def test_a_file_that_dpkg_lists_without_its_folder_is_kept_for_the_way_back(tmp_path: Path) -> None:
+    """That is how dpkg lists a later version's conffile on a server that has gone back."""
+    listed, unlisted = tmp_path / "usr", tmp_path / "etc/later version"
+    for folder in (listed, unlisted):
+        folder.mkdir(parents=True)
+        (folder / "file").write_text(folder.name)
+    (listed / "link").symlink_to("file")
+    paths = [listed, listed / "file", listed / "link", listed / "left-out", unlisted / "file"]
+    (tmp_path / "listed").write_text("".join(f"{path}\n" for path in paths))
+    (tmp_path / "status.json").write_text(json.dumps({"data": farm_status()}, indent=2))
+    stubs = {
+        "farmctl": "cat status.json",
+        "dpkg-query": 'case "$1" in --listfiles) cat listed ;; --show) echo 1 ;; esac',
+        "dpkg-deb": 'case "$*" in *--build*) cp -a tree kept && touch old.deb ;; esac',
+        "seq": "echo 1 2 3",
+        **dict.fromkeys(("apt-get", "dpkg", "sleep"), ""),
+    }
+
+    assert run_upgrade_server(tmp_path, stubs) == "done\n"
+
+    kept = tmp_path / "kept" / tmp_path.relative_to("/")
+    assert (kept / "etc/later version/file").read_text() == "later version"
+    assert (kept / "usr/file").read_text() == "usr"
+    assert (kept / "usr/link").readlink() == Path("file")
+
+
+def run_upgrade_server(folder: Path, stubs: dict[str, str]) -> str:
+    """The state in which the script ends. `stubs`: a shell command for each program that must not really run."""
+    (folder / "bin").mkdir()
     for name, text in stubs.items():
-        (tmp_path / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
-        (tmp_path / "bin" / name).chmod(0o755)
-    (tmp_path / "new.deb").touch()
+        (folder / "bin" / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / "bin" / name).chmod(0o755)
+    (folder / "new.deb").touch()
     script = Path(__file__).parents[4] / "farmd/install/scripts/upgrade-server"
-
-    subprocess.run(
-        [script, tmp_path, "deb"], env={"PATH": f"{tmp_path}/bin:/usr/bin:/bin"}, check=False, capture_output=True
-    )
-
-    assert (tmp_path / "state").read_text().startswith(end)
+    subprocess.run([script, folder, "deb"], env={"PATH": f"{folder}/bin:/usr/bin:/bin"}, check=False)
+    return (folder / "state").read_text()
 
 
 NEW = hashlib.sha256(SUMS).hexdigest()
