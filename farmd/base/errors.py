@@ -173,11 +173,16 @@ def reason_and_file(error: object) -> str:
 
 @contextmanager
 def writing(what: object, next_step: str) -> Iterator[None]:
-    """An OSError in this block becomes a FarmError: `what` cannot be written."""
+    """An OSError in this block becomes a FarmError: `what` cannot be written.
+
+    It has the code and the values of `FILE_UNWRITABLE`. The catalogue imports this file, so the code is repeated here.
+    """
     try:
         yield
     except OSError as error:
-        raise FarmError(str(what), f"it cannot be written: {reason(error)}", next_step) from error
+        failure = FarmError(str(what), f"it cannot be written: {reason(error)}", next_step)
+        failure.finding, failure.values = "file-unwritable", {"path": str(what), "cause": reason(error)}
+        raise failure from error
 
 
 def option_to(accept: str) -> str:

@@ -12,10 +12,11 @@ from string import Formatter
 import pytest
 
 from farmd.base.envelope import error_data
-from farmd.base.errors import NotFound, error_from
+from farmd.base.errors import FarmError, NotFound, error_from, writing
 from farmd.base.net.rpc_format import answer_line, opened
 from farmd.findings.catalogue import codes_by_event, kinds_by_code
 from farmd.findings.catalogue.members import NODE_REMOVED
+from farmd.findings.catalogue.system import FILE_UNWRITABLE
 from farmd.findings.finding import FindingKind, error, refusal, warning, without_consequences
 from farmd.findings.template import fill, outline
 from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
@@ -149,3 +150,11 @@ def test_the_summary_is_short_however_much_is_broken(count, words) -> None:
     assert health.summary.startswith("node0")
     assert len(health.summary) <= SUMMARY_CHARACTERS
     assert (health.summary == health.text) is (len(health.text) <= SUMMARY_CHARACTERS)
+
+
+def test_a_failed_write_has_the_code_and_the_values_of_the_catalogue(tmp_path) -> None:
+    with pytest.raises(FarmError) as caught, writing(tmp_path, "Name a file"):
+        tmp_path.write_text("")
+
+    failure, same = caught.value, FILE_UNWRITABLE.error(path=tmp_path, cause="Is a directory")
+    assert error_data(failure) == error_data(same) | {"code": FarmError.code, "next_step": "Name a file"}
