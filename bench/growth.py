@@ -21,7 +21,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -182,9 +182,10 @@ def _kinds(farm: Farm, node: str) -> dict[str, str]:
 
 def _spent_ns(pid: int) -> int:
     """Of all threads, also of those that have ended; 0 if the process has."""
-    with suppress(OSError):
+    try:
         return time.clock_gettime_ns(~pid << 3 | 2)  # As clock_getcpuclockid(3) makes it.
-    return 0
+    except OSError:
+        return 0
 
 
 def fail_over(farm: Farm, serving: list[str], victim: str) -> Failover:

@@ -134,7 +134,7 @@ def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
     async def ask() -> bool:
         arbiter = arbiters.make(check(mirror), tmp_path, None)
         before = (await arbiter.read()).generation
-        answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), ordered=True)
+        answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), requested=True)
         return answer.granted and (await arbiter.read()).generation == Generation(1, 7)
 
     assert asyncio.run(ask())

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
@@ -51,6 +52,8 @@ def test_the_engine_finds_the_interface_of_its_address_by_the_routes(own: str, n
     with Namespace() as here, Namespace() as there:
         here.wire("eth7", there, "eth0")
         here.ip(f"addr add {own} dev eth7" + " nodad" * (":" in own))
+        while own.split("/")[0] not in here.ip("route show table all type local"):  # IPv6 adds it a moment later.
+            time.sleep(0.01)
         assert here.run(local_interface, ip_address(own.split("/")[0])) == "eth7"
         with pytest.raises(OSError, match="Cannot assign"):
             here.run(local_interface, ip_address(neighbour))

@@ -86,6 +86,7 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
 from farmd.model.nodes import NodeId
 from tests.raising import raises_variant
+from tests.unit.hurried_loop import HurriedLoop
 
 MIRROR = bytes(range(16))
 CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
@@ -759,6 +760,8 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
         return _COUNTERS, []
 
     async def story() -> None:
+        now_s = asyncio.get_running_loop().time
+        monkeypatch.setattr(f"{Resync.__module__}.time", SimpleNamespace(monotonic=now_s, time_ns=time.time_ns))
         resync = Resync(replace(CONFIG, freeze_s=0.05), None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
         monkeypatch.setattr(resync, "run_pass", run_pass)
         monkeypatch.setattr(resync, "attach_stream", AsyncMock())
@@ -766,15 +769,16 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
             for limit in (0.05, 0.1):
                 with raises_variant(RESYNC_TIMED_OUT, within_s=limit):
                     await resync.run(AsyncMock(), 1)
-            thawed_s = time.monotonic()
+            thawed_s = now_s()
             await resync.run(AsyncMock(), 1)
-            assert time.monotonic() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
+            assert now_s() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
         monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
         for limit in (0.1, 0.2, 0.4, 0.4):
             with raises_variant(RESYNC_TIMED_OUT, next_s=limit):
                 await resync._last_pass(AsyncMock(), MagicMock(), 1)
 
-    asyncio.run(story())
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        runner.run(story())
 
 
 @pytest.mark.root
