@@ -77,6 +77,12 @@ def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = ()) -> Iterator[l
             trace.process.communicate()
 
 
+def without_probes(farm: Farm, events: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Nodes connect to each other's VIPs now and then, as clients do."""
+    members = {str(address.ip) for host in farm.lab.plan.members for address in host.addresses}
+    return [event for event in events if event["client"] not in members]
+
+
 def owner_of(farm: Farm) -> str:
     owner = farm.lab.api("node1").explain(CLIENT, None, str(VIP), PORT_BY_ADDRESS, "tcp").data["owner"]
     assert owner is not None
@@ -121,7 +127,8 @@ def test_samples_agree_with_the_filters_own_counters(calm_farm: Farm) -> None:
     # Without those that belong to no rule: nodes ask each other now and then who else has a VIP.
     for event in (event for event in trace.of("verdict") if event["rule"]):
         sampled[event["rule"], event["reason"]] = sampled.get((event["rule"], event["reason"]), 0) + 1
-    counted = [each for each in summary["counted"] if each["rule"]]
+    # The filter counts for all VIPs, also the nodes' probes of the other one.
+    counted = [each for each in summary["counted"] if (each["rule"] or "").startswith("web4-")]
     assert sampled == {(each["rule"], each["reason"]): each["packets"] for each in counted}
     assert sum(sampled.values()) > 20
 
@@ -193,9 +200,10 @@ def test_resets_retransmits_and_drops_in_the_kernel(make_farm: MakeFarm) -> None
             assert second.recv(100).startswith(b"HTTP/1.1 200")
 
     def ports(kind: str) -> set[int]:
-        assert {(event["client"], event["vip"], event["vport"]) for event in trace.of(kind)} == {(CLIENT, str(VIP), 80)}
-        assert {event["owner"] for event in trace.of(kind)} == {owner}
-        return {event["port"] for event in trace.of(kind)}
+        events = without_probes(farm, trace.of(kind))
+        assert {(event["client"], event["vip"], event["vport"]) for event in events} == {(CLIENT, str(VIP), 80)}
+        assert {event["owner"] for event in events} == {owner}
+        return {event["port"] for event in events}
 
     assert ports("reset-sent") == {777}, "nobody knew that connection"
     assert port in ports("reset-received")
@@ -234,7 +242,8 @@ def test_drops_show_in_native_mode(make_farm: MakeFarm, tmp_path: Path) -> None:
     assert farm.lab.exec("client1", known.split()).returncode == 0, "answers from XDP need more of a veth"
     in_native_mode(farm, owner)
     in_native_mode(farm, other)
-    with traces(farm, owner, other, options=("--pcap", f"{tmp_path}/{{node}}.pcap")) as (here, there):
+    options = ("--pcap", f"{tmp_path}/{{node}}.pcap", "--client", CLIENT)
+    with traces(farm, owner, other, options=options) as (here, there):
         code, _ = curl(farm, "client1", f"http://{VIP}/", "-m", "2")
         assert code != 0, "frames to the virtual MAC are lost before the stack"
 
@@ -242,8 +251,7 @@ def test_drops_show_in_native_mode(make_farm: MakeFarm, tmp_path: Path) -> None:
     assert {(event["flags"], event["reason"]) for event in here.of("verdict") if event["vport"] == 80} == {
         ("SYN", "accept-own")
     }
-    # The stack also drops the neighbour advertisements that answer farmd's own search for rivals.
-    assert {event["detail"] for event in here.of("stack-drop") if event["protocol"] != "nd"} == {"otherhost"}
+    assert {event["detail"] for event in here.of("stack-drop")} == {"otherhost"}
     assert {(event["flags"], event["verdict"], event["reason"]) for event in there.of("verdict") if event["vport"]} == {
         ("SYN", "drop", "drop-not-owner")
     }
@@ -265,7 +273,7 @@ def test_a_trace_follows_a_filter_that_is_replaced(calm_farm: Farm) -> None:
         calm_farm.wait("node1 serves", lambda: calm_farm.serves("node1"))
         curl(calm_farm, "client2", f"http://{VIP}/")
 
-    clients = {event["client"] for event in trace.of("verdict") if event["flags"] == "SYN"}
+    clients = {event["client"] for event in without_probes(calm_farm, trace.of("verdict")) if event["flags"] == "SYN"}
     assert len(clients) == 2
 
 
