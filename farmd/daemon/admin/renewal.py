@@ -42,7 +42,8 @@ def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
     """`is_upgrading`: this node may still go back to the old version."""
     if not agent["peer"].get("connected"):
         return RenewalStep.LEAVE
-    is_free = agent["role"] == "secondary" and not agent.get("job") and not is_upgrading
+    job = agent.get("job")  # The last one, also when it has ended.
+    is_free = agent["role"] == "secondary" and not (job and job["state"] == "running") and not is_upgrading
     return RenewalStep.RESTART if is_free else RenewalStep.WAIT
 
 

@@ -18,7 +18,9 @@ LONG_AGO = {"state_age_s": 86400}
         ({}, False, RenewalStep.RESTART),
         ({}, True, RenewalStep.WAIT),
         ({"role": "target"}, False, RenewalStep.WAIT),
-        ({"job": {"kind": "verify"}}, False, RenewalStep.WAIT),
+        ({"job": {"what": "verify", "state": "running"}}, False, RenewalStep.WAIT),
+        ({"job": {"what": "verify", "state": "done"}}, False, RenewalStep.RESTART),
+        ({"job": {"what": "verify", "state": "failed"}}, False, RenewalStep.RESTART),
         ({"peer": {"connected": False}}, False, RenewalStep.LEAVE),
     ],
 )
