@@ -44,7 +44,6 @@ test: check
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)
 	@packaging/build
 	@$(BIN)/python -m farmd.lab.serverdisk 13
-	@$(BIN)/pytest -q -m "real_time and not long" tests/unit
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
 
 test-long: check mirror console servers
