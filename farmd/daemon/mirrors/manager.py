@@ -393,19 +393,27 @@ class Mirrors(Controller):
     async def command(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
-            for _ in range(
-                round(_START_S * self._slack / _POLL_S)
-            ):  # After a boot or a crash, `run` is about to start the agent.
-                role = (await self.status(name))["role"]
-                if role not in ("stopped", "starting") or not self._is_wanted(name) or self._process(name).failure:
-                    break
-                await asyncio.sleep(_POLL_S)
+            await self.started(name)
         try:
             answer = await self._process(name).ask("order", within_s=_COMMAND_S, verb=verb, body=body)
         except FarmError as error:
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise reworded(error, cause=cause, next_step=step) from error
         return {"accepted": True, **answer["data"], "text": self._named(name, answer["data"].get("text", ""))}
+
+    async def started(self, name: str) -> AgentStatus:
+        """The agent's status. Waits for one that farmd is about to start: after a boot, a crash or `module add`."""
+        for _ in range(round(_START_S * self._slack / _POLL_S)):
+            status = await self.status(name)
+            if status["role"] not in ("stopped", "starting") or not self._will_start(name):
+                break
+            await asyncio.sleep(_POLL_S)
+        return status
+
+    def _will_start(self, name: str) -> bool:
+        if (module := self._modules.get(name)) is not None and not self._is_wanted(name):
+            return not module.explains()
+        return self._is_wanted(name) and not self._process(name).failure
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
         """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""

@@ -309,7 +309,7 @@ class MirrorModule(Controller):
         With `force`, an empty copy may replace the peer's files.
         """
         try:
-            status = await self._mirrors.status(self._mirror.name)
+            status = await self._mirrors.started(self._mirror.name)
             if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
                 accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
             body = {"accept": accept, "force": force} if accept else {}

@@ -92,7 +92,7 @@ MIRROR_UNREACHABLE = refusal(
     "mirror-unreachable",
     "module {module}",
     "its mirror cannot be asked: {cause}",
-    "If it was added just now, run this again in a moment. Otherwise see `farmctl mirror status`",
+    "See `farmctl mirror status`",
     runbook="no-primary",
 )
 MIRROR_DOES_NOT_ANSWER = MIRROR_UNREACHABLE.variant(text="its mirror does not answer", remedy="Wait for the next check")
