@@ -17,14 +17,14 @@ from tests.lab.conftest import MakeFarm
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
-UNITS = Path(__file__).parents[2] / "packaging" / "debian"
+UNITS = Path(__file__).parents[2] / "farmd/install/units"
 NODE = "node3"
 
 
 def granted() -> list[str]:
     """Without systemd the engine has what its daemon has, so both units count."""
     names = []
-    for unit in ("farmd.service", "farmd.farm-engine.service"):
+    for unit in ("farmd.service", "farm-engine.service"):
         lines = (UNITS / unit).read_text().splitlines()
         names += next(line for line in lines if line.startswith("CapabilityBoundingSet=")).partition("=")[2].split()
     return [name.removeprefix("CAP_").lower() for name in dict.fromkeys(names)]

@@ -139,6 +139,8 @@ UNAGREED = frozenset({"key_file", "metrics", "health", "notify", "login", "names
 LEFT_ALONE = {
     "farm.name": "another name is refused",
     "farm.profile": "only a farm of two has another one; tests/lab/test_reload.py changes it there",
+    **dict.fromkeys(("farm.heartbeat_ms", "farm.lease_ms"), "tests/lab/test_timing.py changes it"),
+    **dict.fromkeys(("farm.bgp", "node.routing_socket"), "it needs a router; tests/lab/test_bgp.py changes it"),
     "member.name": "the lab finds a server by its name",
     "member.number": "a server with another number needs a new engine, which resets its connections",
     "member.role": "a node that becomes a witness has to end its connections",

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -18,6 +19,7 @@ from farmd.cli.mirror.directories import directories_of
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
 from farmd.mirror.datapath import covers, kernel_mounts
+from farmd.mirror.datapath.mount_places import new_mounts
 from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
@@ -46,6 +48,7 @@ def top(tmp_path: Path) -> Iterator[Path]:
     run("chown", "-R", str(USER), disk.point / "15")
     yield disk.point
     covers.close_copies(disk.point / "m")
+    shutil.rmtree(new_mounts(disk.point / "m"), ignore_errors=True)  # `snapshot_of` leaves a link there.
     covers.close_copies(disk.point)
 
 
@@ -63,7 +66,7 @@ def plant(link: Path, target: Path | str) -> None:
 
 def snapshot_of(top: Path) -> snapshot.CopySnapshot:
     place = covers.backing(top / "m", config_of(top).directories[0])
-    place.parent.mkdir()
+    place.parent.mkdir(parents=True)
     place.symlink_to(top / "15/main")
     return snapshot.CopySnapshot(top / "m", config_of(top))
 

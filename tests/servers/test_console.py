@@ -108,6 +108,7 @@ def test_a_database_is_protected_and_both_copies_are_compared(lab: Lab, person: 
 
 
 def test_an_open_page_says_that_the_database_goes_on_elsewhere_and_why(lab: Lab, person: Person, password: str) -> None:
+    person.page.context.clear_cookies()  # An open page may have gone on at node2 while farmd on node1 started again.
     person.go("/modules/postgresql", PAIR[1])
     person.sign_in("ops", password)
     person.reads("node1 serves")

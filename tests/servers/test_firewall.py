@@ -70,7 +70,7 @@ def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeSe
 
     said = sh(lab, "node1", f"farmctl init --vip {VIP} --port 80")
     assert "they stay closed" in said, "without a terminal and without --yes, nothing is opened"
-    assert len(closed(lab, "node1")) == 4
+    assert [one.split()[1] for one in closed(lab, "node1")] == ["4804", "4807", "4808", "4809", "80"]
     assert "firewalld has no rule for UDP 4804" in sh(lab, "node1", "farmctl doctor || true")
     sh(lab, "node1", "farmctl firewall --open")
     for node in ("node2", "node3"):

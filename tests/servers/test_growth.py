@@ -45,7 +45,7 @@ _NOTES = """
 cat >/etc/systemd/system/notes.service <<END
 [Service]
 DynamicUser=yes
-User={user}
+User=notes-%H
 StateDirectory=notes
 ExecStartPre=sh -c 'hostname >>/var/lib/notes/ran-on'
 ExecStart=python3 -m http.server --directory /var/lib/notes 8090
@@ -54,7 +54,7 @@ WantedBy=multi-user.target
 END
 systemctl daemon-reload
 """
-"""systemd derives the number of a dynamic user from its name."""
+"""systemd derives the number of a dynamic user from its name, and %H gives each server another name."""
 _CAP_SYS_RESOURCE = 24
 
 
@@ -163,7 +163,7 @@ class TestSetUp:
 
     def test_a_unit_whose_user_and_directory_systemd_makes_fails_over(self, lab: Lab) -> None:
         for node in PAIR:
-            sh(lab, node, _NOTES.format(user=f"notes-{node}"))
+            sh(lab, node, _NOTES)
         sh(lab, "node1", "systemctl enable --now notes; until ss -ltn | grep -q :8090; do sleep .1; done")
         sh(lab, "node1", "farmctl module add mirror --name notes --service notes --with node2 --image 300M --yes")
         in_sync(lab, *PAIR, "notes")

@@ -43,6 +43,8 @@ def test_a_module_goes_back_to_the_moment_of_a_snapshot(make_servers: MakeServer
     (server.home / "snapshot.img").replace(server.home / "disk.img")
     get_power(lab, restored)
     server.wait_up()
+    wait_said(lab, restored, f"`farmctl undrain {restored} --alone`")
+    must(lab, restored, "farmctl", "undrain", restored, "--alone")
     wait_said(lab, restored, "`farmctl promote db")
     shown = " ".join(server.run(["farmctl", "status"]).stdout.split())
     must(lab, restored, *re.findall(r"`(farmctl promote db[^`]*)`", shown)[0].split())

@@ -64,21 +64,21 @@ class Disk:
         """Take it away, and what dead processes left mounted on it."""
         if not self.mounted:
             return
-        for line in reversed(Path("/proc/self/mountinfo").read_text().splitlines()):
-            place = line.split()[4]
-            if place.startswith(f"{self.point}/"):
+        device = next(words[2] for words in _mounts(Path("/proc/self")) if words[4] == str(self.point))
+        for place in _places(Path("/proc/self"), device, self.point):
+            if place != str(self.point):
                 subprocess.run(["umount", "-l", place], capture_output=True, check=False)
         unmount(self.point)
-        self._wait_until_free()
         self.mounted = False
+        self._wait_until_free(device)
 
-    def _wait_until_free(self) -> None:
+    def _wait_until_free(self, device: str) -> None:
         """Until its loop device is gone. The next mount would else find the file system as it was, without power."""
         end = time.monotonic() + 30
         command = ["losetup", "--associated", str(self.image)]
         while used := subprocess.run(command, capture_output=True, text=True, check=True).stdout:
             assert time.monotonic() < end, used
-            _unmount_copies(self.point)
+            _unmount_copies(device, self.point)
             time.sleep(0.05)
 
 
@@ -175,14 +175,23 @@ def unmount(point: Path) -> None:
         time.sleep(0.05)
 
 
-def _unmount_copies(point: Path) -> None:
+def _mounts(process: Path) -> list[list[str]]:
+    return [line.split() for line in (process / "mountinfo").read_text().splitlines()]
+
+
+def _places(process: Path, device: str, point: Path) -> list[str]:
+    """The mounts below `point`, and those of its `device` anywhere, as `process` sees them. The latest is first."""
+    return [words[4] for words in reversed(_mounts(process)) if words[2] == device or words[4].startswith(f"{point}/")]
+
+
+def _unmount_copies(device: str, point: Path) -> None:
     """Servers that were started meanwhile, perhaps by another test, have a copy of every mount."""
     seen = {os.readlink("/proc/self/ns/mnt")}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             if (namespace := os.readlink(process / "ns/mnt")) not in seen:
                 seen.add(namespace)
-                if f" {point} " in (process / "mountinfo").read_text():
+                for place in _places(process, device, point):
                     # With the process's own /proc, without which umount finds nothing.
-                    command = ["nsenter", "--target", process.name, "--mount", "--pid", "umount", "--lazy", str(point)]
+                    command = ["nsenter", "--target", process.name, "--mount", "--pid", "umount", "--lazy", place]
                     subprocess.run(command, capture_output=True, check=False)  # it may just have ended
