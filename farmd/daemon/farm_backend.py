@@ -189,14 +189,14 @@ class DaemonBackend(ServerBackend):
         """
         if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
             step = (
-                "Watch `farmctl status`. Until it is carried out, only this server can take the order back. "
+                "Watch `farmctl status`. Until it is carried out, only this server can take the command back. "
                 "It is dropped if other nodes serve without this server"
             )
             text = f"ordered, but not carried out yet: {text}. {step}"
         if any(disk_findings(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
-                "Until that is fixed, a restart of all servers may undo this order"
+                "Until that is fixed, a restart of all servers may undo this command"
             )
         return Operation(accepted=is_done, text=text)
 

@@ -131,7 +131,9 @@ _SPECS = (
     Spec("farm_leases_lost_total", MetricType.COUNTER, (), "How often this node's lease ended while it served."),
     Spec("farm_engine_stalls_total", MetricType.COUNTER, (), "How often this node's engine stood still too long."),
     Spec("farm_mirror_stalls_total", MetricType.COUNTER, (), "How often writes waited long for another server's disk."),
-    Spec("farm_mirror_agents_lost_total", MetricType.COUNTER, (), "How often a mirror's agent ended without an order."),
+    Spec(
+        "farm_mirror_agents_lost_total", MetricType.COUNTER, (), "How often a mirror's agent ended without a command."
+    ),
     Spec("farm_engine_starts_total", MetricType.COUNTER, (), "How often farmd started an engine."),
     Spec(
         "farm_requests_total",

@@ -313,7 +313,9 @@ class ModuleSupervisor:
         """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
         units = (one for one in self.config.services if one not in but)
         for unit in await self._application.end_services(units, self._file.note_displaced):
-            self._outside.emit("module.stray", f"had to stop {unit}: it runs on one server at a time, by farmd's order")
+            self._outside.emit(
+                "module.stray", f"had to stop {unit}: it runs on one server at a time, and farmd chooses which"
+            )
 
     # -- what others see --------------------------------------------------------------------------------------------
 

@@ -260,5 +260,5 @@ class LineServer:
         except FarmError as error:
             message = error
         except OSError as error:  # Without an answer the caller would wait in vain.
-            message = KernelError("an order", reason_and_file(error), "Fix that, then try again")
+            message = KernelError("a command", reason_and_file(error), "Fix that, then try again")
         writer.write(answer_line(number, message))

@@ -102,7 +102,7 @@ class Scheduler(Controller):
         if now_s - command.at_s > _LATE_S:
             self._emit(
                 "planned.missed",
-                f"{command.what}: this planned order was not given, as farmd did not run here then",
+                f"{command.what}: this planned command was not given, as farmd did not run here then",
                 about,
             )
             return
@@ -116,7 +116,7 @@ class Scheduler(Controller):
                     self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
                 )
         except FarmError as error:
-            self._emit("planned.failed", f"{command.what}: this planned order failed: {error}", about)
+            self._emit("planned.failed", f"{command.what}: this planned command failed: {error}", about)
 
     async def _plan(self, request: Request, body: ScheduleBody) -> Operation:
         at, what, calls = body.at, body.what[:200], body.calls

@@ -109,9 +109,13 @@ CANNOT_REMOVE_ITSELF = refusal(
     runbook="add-remove-node",
 )
 TOO_MANY_PLANNED = refusal(
-    "too-many-planned", "your order", "{most} are planned already", "Cancel a planned order first", raises=BadRequest
+    "too-many-planned",
+    "your command",
+    "{most} are planned already",
+    "Cancel a planned command first",
+    raises=BadRequest,
 )
-NOT_PLANNED = refusal("not-planned", "this order", "it is not planned any more", "See the overview", raises=NotFound)
+NOT_PLANNED = refusal("not-planned", "this command", "it is not planned any more", "See the overview", raises=NotFound)
 NO_SUCH_STORY = refusal(
     "no-such-story", "story {story}", "there is no such story", "See `farmctl story`", raises=NotFound
 )

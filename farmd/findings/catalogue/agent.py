@@ -6,7 +6,7 @@ from farmd.findings.catalogue.replica import SEE_LOG
 from farmd.findings.finding import Severity, error, refusal, warning
 
 AGENT_STOPPED = refusal(
-    "agent-stopped", "the order", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes"
+    "agent-stopped", "the command", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes"
 )
 AGENT_DOES_NOT_RUN = AGENT_STOPPED.variant(
     about="the mirror's agent", text="it does not run", remedy="See `farmctl mirror status`", raises=DaemonUnreachable
@@ -22,15 +22,15 @@ COMMAND_TIMED_OUT = refusal(
     raises=TimedOut,
 )
 PREPARATION_TIMED_OUT = COMMAND_TIMED_OUT.variant(
-    about="{verb}", text="preparing it took over {within_s:g} s, so it was not begun", remedy="Give the order again"
+    about="{verb}", text="preparing it took over {within_s:g} s, so it was not begun", remedy="Give the command again"
 )
 STILL_PACKING = COMMAND_TIMED_OUT.variant(
-    about="promote", text="the files are still being copied into the image", remedy="Give the order again"
+    about="promote", text="the files are still being copied into the image", remedy="Give the command again"
 )
 SEARCH_TIMED_OUT = COMMAND_TIMED_OUT.variant(
-    about="the order",
+    about="the command",
     text="the search for programs that use the directory took too long, so nothing was changed{cause:?. {cause}}",
-    remedy="Give the order again. --force skips the search: programs then get errors on their open files",
+    remedy="Give the command again. --force skips the search: programs then get errors on their open files",
 )
 ARBITER_UNREACHABLE = refusal(
     "arbiter-unreachable",

@@ -143,8 +143,8 @@ PEER_TIMED_OUT = refusal(
 NO_AUTHORITY = refusal(
     "no-authority",
     "this cluster",
-    "{authority} is missing: the cluster was not made by `farmctl init`, so nodes take no orders",
-    "Give the order on the node itself",
+    "{authority} is missing: the cluster was not made by `farmctl init`, so nodes take no commands",
+    "Give the command on the node itself",
 )
 NO_AUTHORITY_KEY = NO_AUTHORITY.variant(
     text="{file} is missing: the cluster was not made by `farmctl init`",

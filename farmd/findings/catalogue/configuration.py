@@ -128,7 +128,7 @@ KEY_FILE_MISSING = warning(
 _ENDS = "ends {days:?in {days} days}{has_ended:?now, or has ended}"
 AUTHORITY_EXPIRES = warning(
     "authority-expires",
-    f"the certificate of the cluster's authority {_ENDS}; then servers refuse each other's orders",
+    f"the certificate of the cluster's authority {_ENDS}; then servers refuse each other's commands",
     "Run `farmctl rekey`",
     runbook="console",
 )

@@ -33,7 +33,7 @@ NO_SUCH_TEMPLATE = NO_SUCH_MODULE.variant(
     about="{template}", text="there is no such template", remedy="Choose another one"
 )
 NO_SUCH_CONSOLE_COMMAND = NO_SUCH_MODULE_COMMAND.variant(
-    about="order {verb}", text="there is no such command", remedy=_BACK
+    about="command {verb}", text="there is no such command", remedy=_BACK
 )
 NO_COMMAND_OF_BARE_MIRROR = NO_SUCH_CONSOLE_COMMAND.variant(text="a mirror without a module knows no such command")
 

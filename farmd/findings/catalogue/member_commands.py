@@ -24,7 +24,7 @@ CANNOT_CALL_BACK = refusal(
 ALONE_ONLY_LOCALLY = refusal(
     "alone-only-locally",
     "{node} alone",
-    "only that server itself takes this order",
+    "only that server itself takes this command",
     "Run it on {node}, or run `farmctl --node {node} undrain {node} --alone`",
     runbook="no-quorum",
 )
@@ -37,14 +37,14 @@ WEIGHT_HAS_NO_EFFECT = refusal(
 COMMAND_TAKEN_BACK = refusal(
     "command-taken-back",
     "{subject}",
-    "other nodes have stopped serving at the same moment, so farmd has taken this order back",
-    "See `farmctl status`, then give one order after the other",
+    "other nodes have stopped serving at the same moment, so farmd has taken this command back",
+    "See `farmctl status`, then give one command after the other",
 )
 COMMAND_OVERTAKEN = refusal(
     "command-overtaken",
-    "the order `{command}`",
-    "it did not take effect: somebody gave another order at the same moment, or the engine has restarted",
-    "See `farmctl status`, then give the order again if you still want it",
+    "the command `{command}`",
+    "it did not take effect: somebody gave another command at the same moment, or the engine has restarted",
+    "See `farmctl status`, then give the command again if you still want it",
 )
 NO_VIEW_YET = refusal(
     "no-view-yet",

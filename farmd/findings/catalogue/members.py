@@ -16,7 +16,7 @@ FARM_NOT_STARTED = error(
 )
 
 _MAJORITY = "It must hear more than half of the voting nodes: `farmctl status` shows which it does not hear"
-_LOSS = "{mirrors:?. With that order, all that was written to {mirrors} without {me} is lost}"
+_LOSS = "{mirrors:?. With that command, all that was written to {mirrors} without {me} is lost}"
 NO_LEASE = error(
     "no-lease",
     "{me} serves nobody, as it has no lease: {filters:?its filter accepts nothing}{balanced:?its health URLs say 503}",
@@ -76,7 +76,7 @@ NODE_JOINING = warning(
 )
 NODE_LEFT = warning(
     "node-left",
-    "{node} has left the farm: by an order, at a shutdown, or because its farmd had stopped",
+    "{node} has left the farm: by a command, at a shutdown, or because its farmd had stopped",
     "It comes back when it boots, or with `farmctl undrain {node}`"
     "{is_spare:?. To do without it: farmctl remove {node}}",
     runbook="node-lost",

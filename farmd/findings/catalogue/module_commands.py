@@ -12,10 +12,10 @@ MODULE_IS_ELSEWHERE = NO_SUCH_MODULE.variant(
     remedy="Run the command on one of them. `farmctl status` shows which one runs it",
 )
 NO_SUCH_MODULE_COMMAND = refusal(
-    "no-such-command", "order {verb}", "there is no such order for modules", "Use one of {known:,}", raises=NotFound
+    "no-such-command", "command {verb}", "there is no such command for modules", "Use one of {known:,}", raises=NotFound
 )
 NO_SUCH_MIRROR_COMMAND = NO_SUCH_MODULE_COMMAND.variant(
-    about="{verb}", text="there is no such order", remedy="The orders are {known:,}", raises=BadRequest
+    about="{verb}", text="there is no such command", remedy="The commands are {known:,}", raises=BadRequest
 )
 MODULE_NOT_APPLIED = refusal(
     "module-not-applied",

@@ -54,7 +54,7 @@ AWAITS_CONFIRMATION = refusal(
     "awaits-confirmation",
     "the configuration",
     "revision {number}, by {by}, is not confirmed yet ({why})",
-    "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then order your change again",
+    "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then make your change again",
 )
 TOO_FEW_REACHED = refusal(
     "too-few-voters-reached",
@@ -75,7 +75,7 @@ TOO_FEW_HAVE_REVISION = refusal(
     "too-few-voters-have-revision",
     "the configuration",
     "only {reached} of {voters} voters have revision {number}: {cause}",
-    "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, order it again",
+    "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, make the change again",
     raises=PeerError,
 )
 NO_SUCH_REVISION = refusal(

@@ -155,7 +155,7 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
 
 def _resync(state: MirrorState, request: ResyncRequest) -> None:
     if state.phase is not MirrorPhase.PRIMARY:
-        state.refuse(request, refusals.wrong_role("resync", str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role("resync", str(state.phase), "Give the command to the primary."))
         return
     if state.split_brain:
         state.refuse(request, refusals.split(state, "resync"))
@@ -172,13 +172,13 @@ def _verify(state: MirrorState, request: VerifyRequest) -> None:
     if state.phase is MirrorPhase.PRIMARY:
         state.refuse(request, refusals.not_in_sync(state, "verify"))
     else:
-        state.refuse(request, refusals.wrong_role("verify", str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role("verify", str(state.phase), "Give the command to the primary."))
 
 
 def _give_up(state: MirrorState, request: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
-        serves = "This order would discard the copy that serves now. Only if you want that, demote this node first."
+        serves = "This command would discard the copy that serves now. Only if you want that, demote this node first."
         step = serves if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
         step = "It follows the primary already: nothing is to be done." if follows else step
         state.refuse(request, refusals.wrong_role("resync --give-up", str(state.phase), step))

@@ -36,8 +36,8 @@ from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSy
 def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
     """Begin to carry out a request to demote, swap or stop, or refuse the request."""
     if request.force and state.disk_hangs and (waiting := state.resign_request) is not None and waiting is not request:
-        doing = "stepping down without waiting for its disk: a later order had --force"
-        state.refuse(waiting, refusals.wrong_role("the earlier order", doing, "See `status` on this node."))
+        doing = "stepping down without waiting for its disk: a later command had --force"
+        state.refuse(waiting, refusals.wrong_role("the earlier command", doing, "See `status` on this node."))
         state.resign_request = request
         _step_down_for_hanging_disk(state, now_ns)
     elif isinstance(request, Stop):
@@ -56,7 +56,7 @@ def _demote(state: MirrorState, now_ns: int, request: Demote) -> None:
         step = "To take the promotion back, stop and start the mirror here."
         state.refuse(request, refusals.wrong_role(verb, "waiting for the arbiter to let it become primary", step))
     elif state.phase is not MirrorPhase.PRIMARY:
-        state.refuse(request, refusals.wrong_role(verb, str(state.phase), "Give the order to the primary."))
+        state.refuse(request, refusals.wrong_role(verb, str(state.phase), "Give the command to the primary."))
     elif state.io_suspended or state.record.claim is not None:
         cause = "waiting for the arbiter's answer"
         state.refuse(request, refusals.wrong_role(verb, cause, "Bring the arbiter back, or use `stop`."))

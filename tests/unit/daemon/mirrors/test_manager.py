@@ -270,6 +270,23 @@ def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module:
     assert asyncio.run(mirrors._ready("m"))["why"] == why
 
 
+@pytest.mark.parametrize(
+    ("module", "role"),
+    [
+        (MirrorsModule(("node1", "node2")), "waiting"),
+        (MirrorsModule(("node1", "node2"), explains=lambda: True), "stopped"),
+        (None, "stopped"),
+    ],
+    ids=["its module starts it", "its module cannot", "nobody wants it"],
+)
+def test_a_promotion_waits_only_for_an_agent_that_will_start(tmp_path: Path, module, role: str) -> None:
+    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+    if module is not None:
+        mirrors.subscribe("m", module)
+    mirrors.status = AsyncMock(side_effect=[{"role": "stopped"}, {"role": "starting"}, {"role": "waiting"}])
+    assert asyncio.run(mirrors.started("m"))["role"] == role
+
+
 def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
     (tmp_path / "m").mkdir()

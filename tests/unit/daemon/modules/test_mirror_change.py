@@ -139,7 +139,7 @@ def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(tmp_pat
 
 def test_an_agent_of_the_previous_release_is_refused_before_the_application_stops(tmp_path):
     node = Node(tmp_path, "primary")
-    node.mirrors.command.side_effect = BadRequest("check-change", "no such order", "")
+    node.mirrors.command.side_effect = BadRequest("check-change", "no such command", "")
     with pytest.raises(Refused) as caught:
         asyncio.run(node.change.begin())
     assert (caught.value.finding, node.change.holds_application) == ("change-needs-new-agent", False)

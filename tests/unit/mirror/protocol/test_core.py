@@ -599,7 +599,7 @@ def test_a_promotion_that_waits_for_an_arbiter_that_is_gone_for_good_ends_when_a
 
 
 def test_who_compares_on_the_wrong_node_is_sent_to_the_primary() -> None:
-    assert "Give the order to the primary" in _refusal(_node().handle(0, Requested(VerifyRequest())))
+    assert "Give the command to the primary" in _refusal(_node().handle(0, Requested(VerifyRequest())))
     _assert_refused(_node().handle(0, Requested(Demote(handover=True))), WRONG_ROLE, command="swap")
 
 
