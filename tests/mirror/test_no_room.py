@@ -83,7 +83,8 @@ def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forge
         assert not status["resync_lacks_room"]
         two.start()  # Its own folder is on the full disk, too.
         equal(nodes, one)
-        assert [node.status()["trouble"] for node in nodes.nodes] == ["", ""]
+        for node in nodes.nodes:  # The primary hears of the room with the secondary's next report.
+            node.wait("well", lambda status: not status["trouble"])
 
 
 def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
