@@ -34,7 +34,7 @@ FIREWALLS = {
 _NOTES = """\
 mkdir -p /srv/notes
 printf '[Service]\\nWorkingDirectory=/srv/notes\\nExecStart=/usr/bin/python3 -m http.server 8090\\n' \
->/etc/systemd/system/notes.service; systemctl daemon-reload"""
+>/etc/systemd/system/notes.service; sync /etc/systemd/system/notes.service; systemctl daemon-reload"""
 
 
 def sh(lab: Lab, node: str, script: str) -> str:

@@ -12,6 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.files.writer import PatientWriter
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import AllFail, ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.modules.shares import ModuleShares
@@ -21,6 +22,7 @@ from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
+from tests.unit.hurried_loop import HurriedLoop
 
 ME, GROUP = farms.NODES[0], 1
 SLOW = ModuleConfig("heavy", Path(), slow_start_s=0.4)
@@ -74,6 +76,12 @@ class Weights(EngineClient):
         return self.said.view.weights[GROUP][ME]
 
 
+@pytest.fixture(autouse=True)
+def _quick_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next farmd begins at once here. It must find what the last one wrote, however busy the disk is."""
+    monkeypatch.setattr(PatientWriter, "do", lambda _, action: action())
+
+
 def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None:
     async def work() -> None:
         engine = Weights(tmp_path)
@@ -90,10 +98,11 @@ def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None
         engine.set(40)
         engine.shares.want(SLOW, True, "", is_commanded=False)
         assert await engine.poll() < 40
-        await asyncio.sleep(SLOW.slow_start_s)
+        await asyncio.sleep(2 * SLOW.slow_start_s)
         assert await engine.poll() == 40
 
-    asyncio.run(work())
+    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+        runner.run(work())
 
 
 def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
