@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from enum import IntEnum
 
+from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import ConfigError, FarmError
 from farmd.base.phrases import paragraph
 from farmd.findings.runbooks import runbook_of
@@ -71,6 +73,11 @@ def print_error(error: FarmError, source: str | None = None) -> None:
     if runbook_of(error.finding):
         text += f" More: `farmctl help {error.finding}`"
     print(f"farmctl: {text}", file=sys.stderr)
+
+
+def print_error_json(error: FarmError) -> None:
+    """Write `error` as the API would, in one line. Not to stdout: a script might take it for an answer."""
+    print(json.dumps(envelope("Error", error_data(error)), ensure_ascii=False), file=sys.stderr)
 
 
 def exit_code_table() -> str:

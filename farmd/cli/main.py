@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from farmd.base.errors import FarmError
-from farmd.cli.errors import ExitCode, exit_code, print_error
+from farmd.cli.errors import ExitCode, exit_code, print_error, print_error_json
 from farmd.cli.output import ReaderGone
 from farmd.cli.session import ALL, Session, on_all
 
@@ -41,6 +41,8 @@ def run(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
     except FarmError as error:
         print_error(error)
+        if "--json" in arguments:
+            print_error_json(error)
         return exit_code(error)
     except (ReaderGone, BrokenPipeError):
         # Python flushes stdout at exit, and would print an error about the closed pipe. So let it write to /dev/null.

@@ -29,7 +29,9 @@ NodeOption = Annotated[
     typer.Option("--node", metavar="NODE|all", help="Run it on this node, or on all nodes  [default: this node]"),
 ]
 _HiddenNode = Annotated[str | None, typer.Option("--node", hidden=True)]
-JsonOption = Annotated[bool, typer.Option("--json", help="Write JSON; a stream has one object a line")]
+JsonOption = Annotated[
+    bool, typer.Option("--json", help="Write JSON; a stream has one object a line, an error ends stderr")
+]
 ColourOption = Annotated[bool, typer.Option("--no-color", help="No colour  [env: NO_COLOR]")]
 TimeoutOption = Annotated[
     float | None,

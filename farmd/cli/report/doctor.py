@@ -70,7 +70,8 @@ def render(findings: list[Diagnosis], style: Style) -> str:
     lines = []
     for finding in findings:
         level = style(f"{finding.level.upper():<4}", _COLOURS[finding.level])
-        lines.append(f"{level}  {finding.check:<{width}}  {finding.text}")
+        code = f" [{finding.code}]" if finding.code else ""
+        lines.append(f"{level}  {finding.check:<{width}}  {finding.text}{code}")
         if finding.fix:
             lines.append(f"{'':<4}  {'':<{width}}  -> {finding.fix}")
     counts = Counter(finding.level for finding in findings)

@@ -75,7 +75,7 @@ MODULE_WITHOUT_FARM = error(
 
 # ---- what would prevent a failover ----
 
-STANDBY_STOPPED = warning(
+STANDBY_STOPPED = error(
     "standby-stopped",
     "module {module} is stopped on this node, so it would not take over",
     "Run `farmctl module start {module}`",
@@ -84,7 +84,6 @@ STANDBY_STOPPED = warning(
 )
 _START_THERE = "Run `farmctl --node {peer} module start {module}`; if farmd does not run there, start that first"
 PEER_STOPPED = STANDBY_STOPPED.variant(
-    severity=Severity.ERROR,
     text="module {module} is stopped on {peer}, so it would not take over",
     remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost. "
     "If its package is being updated there, wait",

@@ -31,7 +31,7 @@ from farmd.cli.report.explain import parse_endpoint, parse_service
 from farmd.client import Answer, Client, read_answer
 from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
 from farmd.findings.catalogue.tools import FILE_EXISTS, FILTER_DISAGREES, NEW_FILE_UNWRITABLE
-from farmd.findings.catalogue.usage import CONSENT_NEEDED
+from farmd.findings.catalogue.usage import COMMAND_IS_LOCAL, CONSENT_NEEDED
 from tests.raising import raises_kind
 from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import (
@@ -518,6 +518,15 @@ def test_check_config(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
     assert capsys.readouterr().out == f"{file}: valid. Farm web: 3 members, 1 VIP, 1 rule; this node is node1.\n"
     assert run(["check-config", str(file), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["data"] == {"valid": True, "problems": []}
+
+
+def test_with_json_an_error_is_the_last_line_of_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--node", "node2", "check-config", "farm.toml", "--json"]) == 2
+    output = capsys.readouterr()
+    answer = json.loads(output.err.splitlines()[-1])
+
+    assert (output.out, answer["kind"], answer["data"]["finding"]) == ("", "Error", COMMAND_IS_LOCAL.code)
+    assert output.err.startswith("farmctl: ")
 
 
 def test_an_invalid_config_is_9_with_every_problem(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -72,9 +72,9 @@ def test_a_stopped_standby_is_shown_once(
     text = "module db is stopped on node2, so it would not take over"
     says(nodes["node2"], STOPPED)
     says(nodes["node3"], PRIM, {"severity": "error", "text": text, "next_step": "Start it", "module": "db"})
-    with raises_kind(CLUSTER_UNHEALTHY, cause=f"node3 says: {text}"):
+    with raises_kind(CLUSTER_UNHEALTHY, cause=f"node2 says: {text}"):
         status(SESSION, check=True)
-    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node3 says: {text}"]
+    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node2 says: {text} [standby-stopped]"]
 
 
 def test_what_a_person_must_decide_is_shown_with_its_server(

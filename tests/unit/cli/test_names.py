@@ -36,7 +36,7 @@ def test_an_old_name_answers_as_the_new_one(ctl, capsys, node, code):
     for name in ("ready", "undrain"):
         assert ctl(f"{name} {node} --json") == code
         out, err = capsys.readouterr()
-        answers.append((out and json.loads(out)["data"], err))
+        answers.append(json.loads(out or err.splitlines()[-1])["data"])
     assert answers[0] == answers[1]
 
 
