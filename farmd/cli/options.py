@@ -30,7 +30,7 @@ NodeOption = Annotated[
 ]
 _HiddenNode = Annotated[str | None, typer.Option("--node", hidden=True)]
 JsonOption = Annotated[
-    bool, typer.Option("--json", help="Write JSON; a stream has one object a line, an error ends stderr")
+    bool, typer.Option("--json", help="Write JSON, errors to stderr; a stream has one object a line")
 ]
 ColourOption = Annotated[bool, typer.Option("--no-color", help="No colour  [env: NO_COLOR]")]
 TimeoutOption = Annotated[
