@@ -133,7 +133,13 @@ def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> N
         lose_a_write(one.data / "table", one)
         two.start()
         # If the primary hears of the error only when its peer is in sync, it hands over by itself.
-        status = one.wait("told of it", lambda status: "swap" in status["trouble"] or status["role"] != "primary")
+        status = one.wait(
+            "told of it",
+            lambda status: (
+                status["role"] != "primary"
+                or (status["in_sync"] and "disk-failed" in [each["code"] for each in status["findings"]])
+            ),
+        )
         if status["role"] == "primary":
             one.ctl("swap")
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
