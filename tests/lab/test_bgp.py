@@ -140,6 +140,9 @@ def passed_on(farm: Farm, node: str) -> int:
 
 
 def test_traffic_enters_through_every_node(site: Site) -> None:
+    def shown(node: str) -> list[tuple[bool, bool]]:
+        return [(one["announced"], one["exported"]) for one in site.farm.status(node)["bgp"]]
+
     with described(site.farm, site.routers):
         for vip in site.vips:
             before = {node: passed_on(site.farm, node) for node in NODES}
@@ -147,7 +150,7 @@ def test_traffic_enters_through_every_node(site: Site) -> None:
             assert {node for node in NODES if passed_on(site.farm, node) > before[node]} == NODES
         for node in NODES:
             site.wait_codes(node)
-            assert [(one["announced"], one["exported"]) for one in site.farm.status(node)["bgp"]] == [(True, True)] * 4
+            site.farm.wait(f"{node} shows its routes", lambda node=node: shown(node) == [(True, True)] * 4)
         doctor = farmctl_on(site.farm, "node1", "doctor")
         assert doctor.returncode == 0, doctor.stdout
 

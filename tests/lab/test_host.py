@@ -275,9 +275,9 @@ for _ in range(60):
 
 def test_a_clone_at_another_address_is_named_and_a_stranger_without_the_key_is_not(make_farm: MakeFarm) -> None:
     farm = make_farm()
-    view = farm.status("node1")["view"]
     on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "without the key")
     assert not farm.status("node1")["problems"]
+    view = farm.status("node1")["view"]  # Not earlier: a new farm's first view is followed by a second at once.
     on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "with the key")
     (problem,) = farm.status("node1")["problems"]
     assert problem["text"].startswith(f"{farm.lab.plan.host('client2').addresses[0].ip} sends as node2, ")

@@ -38,6 +38,8 @@ class Disk:
     def __init__(self, image: Path, point: Path, size: str = "1G") -> None:
         self.image, self.point, self._size = image, point, size
         self.mounted = False
+        self._device = ""
+        """Its loop device's number, when it was last unmounted."""
 
     def make(self) -> None:
         """A new, empty one."""
@@ -48,6 +50,7 @@ class Disk:
 
     def mount(self) -> None:
         """Plug it in; the journal is replayed."""
+        self._wait_until_free()
         subprocess.run(["mount", "-o", "loop", self.image, self.point], check=True)
         self.mounted = True
 
@@ -64,21 +67,20 @@ class Disk:
         """Take it away, and what dead processes left mounted on it."""
         if not self.mounted:
             return
-        device = next(words[2] for words in _mounts(Path("/proc/self")) if words[4] == str(self.point))
-        for place in _places(Path("/proc/self"), device, self.point):
+        self._device = next(words[2] for words in _mounts(Path("/proc/self")) if words[4] == str(self.point))
+        for place in _places(Path("/proc/self"), self._device, self.point):
             if place != str(self.point):
                 subprocess.run(["umount", "-l", place], capture_output=True, check=False)
         unmount(self.point)
         self.mounted = False
-        self._wait_until_free(device)
 
-    def _wait_until_free(self, device: str) -> None:
-        """Until its loop device is gone. The next mount would else find the file system as it was, without power."""
+    def _wait_until_free(self) -> None:
+        """Until its last loop device is gone. A mount would else find the file system as it was, without power."""
         end = time.monotonic() + 30
         command = ["losetup", "--associated", str(self.image)]
         while used := subprocess.run(command, capture_output=True, text=True, check=True).stdout:
             assert time.monotonic() < end, used
-            _unmount_copies(device, self.point)
+            _unmount_copies(self._device, self.point)
             time.sleep(0.05)
 
 

@@ -255,7 +255,9 @@ def test_farmd_comes_up_on_a_host_that_cannot_have_all_that_farm_toml_gives_it(t
             until("it says what else is wrong", lambda: says("interface eth1"))
             namespace.ip("link add eth1 up type veth peer name other1")
             until("everything is fine", lambda: serves(client) and not says("eth1"))
-            until("eth1 is filtered, too", lambda: "xdp" in namespace.ip("link show eth1"))
+            until(
+                "eth1 is filtered, too", lambda: "eth1" in [one["interface"] for one in client.status().data["filter"]]
+            )
 
 
 def test_a_server_whose_disk_takes_nothing_serves(tmp_path: Path) -> None:
