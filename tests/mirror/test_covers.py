@@ -391,7 +391,8 @@ def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path:
         place = one.places["data"]
         with (place / "table").open("w"):
             _below(place, "true", "umount -l {0}; umount {0}").wait()
-            one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
+            # Not by `trouble`: if the slow mount ends first, the node steps down because the path has changed.
+            one.wait("told of it", lambda status: "mirror.uncovered" in [each["type"] for each in status["events"]], 20)
             one.wait("unmounted", lambda status: not status["data_path_pid"])
             nodes.two.ctl("promote", "--accept", "stale")
             one.wait_in_sync()
