@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from farmd.metrics.catalogue import CATALOGUE, MetricType
 from farmd.metrics.totals import PHASES
 from farmd.model.buckets import BUCKETS
 from tests.lab.application import LabModule
+from tests.lab.test_sync import home, must, share
 from tests.metrics.running import FILES, Prometheus, exporter, prometheus, promtool, scrape, wait
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -33,6 +35,7 @@ QUERIES = {
     for panel in DASHBOARD["panels"]
     for target in panel.get("targets", ())
 } | {note["name"]: note["expr"] for note in DASHBOARD["annotations"]["list"] if "expr" in note}
+OF_SHARED_PATHS = [title for title, expression in QUERIES.items() if "farm_sync_" in expression]
 VARIABLES = {"$job": "farm", "$farm": ".*", "$member": ".*", "$__rate_interval": "2m", "$__range": "2m"}
 
 _FAILING_CHECK = """
@@ -75,6 +78,31 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
         yield Watched(farm, ports, server)
 
 
+def test_the_panels_of_shared_paths_have_something_to_show(tmp_path: Path) -> None:
+    """node2 has a change of its own, and node3 comes back but cannot take the newest version."""
+    lab = Lab(LabPlan(name=f"s{os.getpid() % 10**6}", console=True))
+    with ExitStack() as stack:
+        stack.callback(lab.down)
+        lab.up()
+        (farm := Farm(lab)).wait_serving(NODES, seconds=60)
+        share(farm)
+        (home(farm, "node1") / "site").mkdir()
+        (home(farm, "node1") / "site/page").write_text("first")
+        must(farm, "node1", "sync")
+        lab.kill("node3")
+        farm.wait_serving(("node1", "node2"))
+        (home(farm, "node3") / "site.refuses").touch()
+        (home(farm, "node1") / "site/page").write_text("second")
+        must(farm, "node1", "sync")
+        (home(farm, "node2") / "site/page").write_text("own")
+        lab.start("node3")
+        ports = [stack.enter_context(exporter(home(farm, node) / "api.sock")) for node in NODES]
+        server = stack.enter_context(prometheus(tmp_path, ports))
+        assert OF_SHARED_PATHS
+        for title in OF_SHARED_PATHS:
+            wait(title, lambda title=title: bool(server.query(_ready(QUERIES[title]))))
+
+
 def _ready(expression: str) -> str:
     """`expression` as Grafana would send it."""
     for variable, text in VARIABLES.items():
@@ -83,7 +111,7 @@ def _ready(expression: str) -> str:
     return expression
 
 
-@pytest.mark.parametrize("title", QUERIES)
+@pytest.mark.parametrize("title", [title for title in QUERIES if title not in OF_SHARED_PATHS])
 def test_every_panel_has_something_to_show(watched: Watched, title: str) -> None:
     assert watched.prometheus.query(_ready(QUERIES[title])), QUERIES[title]
 
@@ -103,8 +131,8 @@ def test_no_alert_that_clients_would_feel_fires_on_a_calm_farm(watched: Watched)
 
 def test_every_metric_is_fed_by_real_nodes(watched: Watched) -> None:
     for name, spec in CATALOGUE.items():
-        if name.startswith(("farm_member_hindered", "farm_mirror_", "farm_trial_")):
-            continue  # this farm has no dead application and no mirror
+        if name.startswith(("farm_member_hindered", "farm_mirror_", "farm_trial_", "farm_sync_")):
+            continue  # this farm has no dead application, no mirror and no shared path
         series = f"{name}_count" if spec.kind is MetricType.HISTOGRAM else name
         nodes = {sample["metric"]["node"] for sample in watched.prometheus.query(series)}
         assert nodes == set(NODES), name
