@@ -96,6 +96,7 @@ def test_the_panels_of_shared_paths_have_something_to_show(tmp_path: Path) -> No
         must(farm, "node1", "sync")
         (home(farm, "node2") / "site/page").write_text("own")
         lab.start("node3")
+        farm.wait("node3 answers", lambda: bool(lab.api("node3").sync().data["paths"]), seconds=60)
         ports = [stack.enter_context(exporter(home(farm, node) / "api.sock")) for node in NODES]
         server = stack.enter_context(prometheus(tmp_path, ports))
         assert OF_SHARED_PATHS
