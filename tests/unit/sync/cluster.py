@@ -75,7 +75,8 @@ class Agent:
 class Cluster:
     def __init__(self, folder, count, shared, witnesses=()):
         make_from_farm(folder / "keys", "test", [b"k" * 32])
-        with socket.create_server(("127.0.0.1", 0)) as free:
+        with socket.socket() as free:
+            free.bind(("", 0))  # Free on every address: an earlier cluster's sockets may linger on the nodes' own.
             port = free.getsockname()[1]
         addresses = {f"node{number}": f"127.0.60.{number}" for number in range(1, count + 1)}
         self.agents = []
