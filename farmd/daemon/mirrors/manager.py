@@ -306,8 +306,10 @@ class Mirrors(Controller):
             answer = await self.stop(name, body)
             text = will_restart_text(name, self.servers.own)
             return {**answer, "text": text} if name in self._modules else answer
-        if verb == "promote" and name in self._modules:  # Only the module checks whether the other server still serves.
-            raise MIRROR_HAS_MODULE.error(mirror=name)
+        if verb == "promote":
+            if name in self._modules:  # Only the module checks whether the other server still serves.
+                raise MIRROR_HAS_MODULE.error(mirror=name)
+            await self.started(name)
         if verb == "remove":
             return await self._remove(name, force=bool(body.get("force")))
         return await self.command(name, verb, body)
@@ -392,8 +394,6 @@ class Mirrors(Controller):
 
     async def command(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
-        if verb == "promote" and not body.get("by_itself"):  # A module tries again by itself.
-            await self.started(name)
         try:
             answer = await self._process(name).ask("order", within_s=_COMMAND_S, verb=verb, body=body)
         except FarmError as error:
