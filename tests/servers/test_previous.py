@@ -137,6 +137,8 @@ def test_the_previous_release_upgrades_the_cluster_with_one_switchover(lab: Lab,
     for node in NODES:
         installed = must(lab, node, "dpkg-query", "--showformat=${Version}", "--show", "farmd")
         assert installed == package.name.split("_")[1]
+    told = [one for one in lab.api("node1").stories().data["stories"] if one["about"] == "db"]
+    assert (told[-1]["ordered"], told[-1]["cause"]) == (True, "the upgrade ordered it")
 
 
 def test_the_new_agents_take_over_from_each_other(lab: Lab, tmp_path: Path) -> None:

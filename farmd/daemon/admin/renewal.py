@@ -121,8 +121,8 @@ class MirrorRenewal(Controller):
         if step is RenewalStep.SWITCH_OVER:
             self._moved[name] = RenewalStep.LEAVE
             try:
-                with given("farmd"):  # Programs expect `by` in the event of a command.
-                    await self._modules.command(name, "swap", "its mirror has to run the upgraded farmd")
+                with given("the upgrade"):  # A command without a cause is planned, and notifies nobody.
+                    await self._modules.command(name, "swap", "")
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:
                 text = f"{name} cannot move for the upgrade: {error.cause}"
