@@ -25,7 +25,9 @@ from farmd.daemon.mirrors.status import ServerNames, disk_advice
 from farmd.daemon.runtime.process import MISSED, ProcessEvent
 from farmd.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
 from farmd.findings.catalogue.host import START_FAILED
+from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
+from farmd.findings.finding import without_consequences
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.protocol import refusals
@@ -339,5 +341,9 @@ def test_a_mirrors_finding_is_about_the_peer_only_if_nothing_else_is_wrong(tmp_p
     status = {"name": "m", "role": "secondary", "node": 1, "why": "", "peer": {"connected": False}}
     mirrors._processes["m"] = AsyncMock()
     mirrors._processes["m"].ask.return_value = {"data": FALSE | status | {"trouble": "any", "findings": findings}}
-    (problem,) = asyncio.run(mirrors.show()).problems
+    shown = asyncio.run(mirrors.show())
+    (problem,) = shown.problems
     assert (problem["code"], problem.get("node")) == (PEER_LOST.code, node)
+    for failed in ("node2", "node3"):
+        left = without_consequences([NODE_FAILED(node=failed), *shown.findings])
+        assert any(map(PEER_LOST.matches, left)) is (failed != node)
