@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether the cluster is healthy: clients are served, and the next failure would be survived.
 
-farmctl, the console and an upgrade all ask here. The verdict goes by the fields of a status, not by codes alone, so it
-also holds for nodes of an earlier release.
+The API, the metrics, farmctl, the console and an upgrade all ask here. The verdict goes by the fields of a status, not
+by codes alone, so it also holds for nodes of an earlier release.
 """
 
 from __future__ import annotations
@@ -48,6 +48,12 @@ class HealthVerdict:
     def is_healthy(self) -> bool:
         """Whether there is no reason to say otherwise."""
         return not self.reasons
+
+    def as_data(self) -> dict[str, object]:
+        """Its keys in a `FarmStatus`."""
+        # An earlier release undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
+        reasons = [{key: value for key, value in one.items() if key != "values"} for one in self.reasons]
+        return {"healthy": self.is_healthy, "unhealthy_because": reasons}
 
     @property
     def text(self) -> str:

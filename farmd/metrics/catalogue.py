@@ -57,6 +57,12 @@ _SPECS = (
         (),
         "What is left of this node's kernel lease; 0 = it accepts nothing.",
     ),
+    Spec(
+        "farm_healthy",
+        MetricType.GAUGE,
+        (),
+        "1 if this node finds the cluster healthy. Take the minimum: only a mirror's own nodes know its state.",
+    ),
     Spec("farm_problems", MetricType.GAUGE, ("severity",), "Problems that `farmctl status` shows on this node."),
     Spec(
         "farm_problem",

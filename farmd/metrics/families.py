@@ -14,6 +14,7 @@ from datetime import datetime
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from farmd.findings.verdict import verdict
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, Durations, Totals
 from farmd.model.answers import (
@@ -143,6 +144,7 @@ def _node(status: FarmStatus, role: Role) -> Iterator[tuple[str, Rows]]:
     yield "farm_exclusive", [((), status["exclusive"])]
     if role is Role.NODE:
         yield "farm_lease_left_seconds", [((), status["lease"]["left_seconds"])]
+    yield "farm_healthy", [((), verdict(status).is_healthy)]
     yield "farm_problems", _problems(status["problems"])
     yield "farm_problem", Counter((one["code"], one["severity"]) for one in status["problems"] if "code" in one).items()
     yield "farm_filter_attached", _attached(status["filter"])

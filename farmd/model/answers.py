@@ -414,6 +414,10 @@ class FarmStatus(TypedDict):
     groups: list[str]
     rules: list[RuleData]
     problems: list[ProblemData]
+    healthy: NotRequired[bool]
+    """By what this node knows. `farmctl --json status` also asks the nodes of mirror modules, as `--check` does."""
+    unhealthy_because: NotRequired[list[ProblemData]]
+    """The gravest reason first, without `values`. Empty if `healthy`."""
     if_fails: NotRequired[dict[str, FailureForecast]]
     """By member."""
     engine: NotRequired[EngineData]

@@ -10,8 +10,10 @@ import pytest
 
 from farmd.cli.main import run
 from farmd.client import Client
+from farmd.findings.verdict import verdict
 from tests.lab.conftest import make_farm  # noqa: F401 - a fixture
 from tests.released import recordings
+from tests.unit import fake_farmd
 
 UNDOES_AN_UPGRADE = re.compile(
     r'"(valid|started|served)": false|"state": "(joining|left|unfit|failed|unheard|unseen)"'
@@ -60,6 +62,17 @@ def test_farmctl_shows_a_cluster_of_the_previous_release(command, shown, capsys)
     out, err = capsys.readouterr()
     assert code == 0, out + err
     assert shown in out
+
+
+def test_the_verdict_undoes_no_upgrade_while_a_node_is_down():
+    """That script counts what it finds, before and after."""
+    status = fake_farmd.farm_status()
+    status["members"][1]["state"] = "failed"
+
+    added = verdict(status).as_data()
+
+    assert [one["code"] for one in added["unhealthy_because"]] == ["node-not-up"]
+    assert UNDOES_AN_UPGRADE.search(json.dumps(added)) is None
 
 
 @pytest.mark.lab

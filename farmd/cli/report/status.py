@@ -88,7 +88,8 @@ def status(
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
     last heartbeat. FILES is its version of the shared paths; see `farmctl sync status`.
 
-    Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says.
+    Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says, but its keys
+    `healthy` and `unhealthy_because` agree with --check.
     """
     if watch is not None:
         _watch(session, watch)
@@ -295,6 +296,9 @@ def _poll(session: Session) -> tuple[Answer[FarmStatus], Said]:
 
 
 def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: bool = False) -> None:
+    if session.json:
+        data = {**answer.raw["data"], **verdict_with(answer.data, said).as_data()}
+        answer = replace(answer, raw={**answer.raw, "data": data})
     session.show(answer, render(answer, session.style, said), stream=stream)
 
 

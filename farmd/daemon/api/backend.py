@@ -12,6 +12,7 @@ from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
+from farmd.findings.verdict import verdict
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import MemberChange
@@ -134,6 +135,7 @@ class ServerBackend:
 
 
 def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) -> FarmStatus:
-    """`status` with the data of each controller, under its name."""
+    """`status` with the data of each controller, under its name, and the verdict on the whole."""
     more = {name: list(controller.data) for name, controller in shown.items()}
-    return cast(FarmStatus, {**status, **more})
+    whole = cast(FarmStatus, {**status, **more})
+    return cast(FarmStatus, {**whole, **verdict(whole).as_data()})

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -75,6 +76,17 @@ def test_a_stopped_standby_is_shown_once(
     with raises_kind(CLUSTER_UNHEALTHY, cause=f"node2 says: {text}"):
         status(SESSION, check=True)
     assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node2 says: {text} [standby-stopped]"]
+
+
+@pytest.mark.parametrize(("standby", "codes"), [(SECOND, []), (STOPPED, ["standby-stopped"])])
+def test_the_verdict_in_json_knows_the_other_nodes(nodes, capsys, standby, codes) -> None:
+    says(nodes["node2"], standby)
+    own = nodes[None].status.return_value
+    own.raw["data"] = own.data | {"healthy": True, "unhealthy_because": []}
+    status(replace(SESSION, json=True))
+    data = json.loads(capsys.readouterr().out)["data"]
+    assert (data["healthy"], [one["code"] for one in data["unhealthy_because"]]) == (not codes, codes)
+    assert data["problems"] == []
 
 
 def test_what_a_person_must_decide_is_shown_with_its_server(

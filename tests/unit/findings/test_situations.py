@@ -9,10 +9,10 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.farm.values import Profile
+from farmd.daemon.api.backend import with_controllers
 from farmd.daemon.policy import preflight
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.findings.verdict import verdict
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
@@ -69,10 +69,10 @@ def test_situation(name) -> None:
     config = config_of(given.get("config", {}))
     report = report_of(config, given.get("report", {}))
 
-    status = farm_status(config, report, report.at_ns, LocalFacts(()))
+    status = with_controllers(farm_status(config, report, report.at_ns, LocalFacts(())), {})
 
     assert [one["code"] for one in status["problems"]] == given["findings"]
-    assert verdict(status).is_healthy is given["healthy"]
+    assert (status["healthy"], not status["unhealthy_because"]) == (given["healthy"], given["healthy"])
     assert {command: refusal_of(config, report, command) for command in given.get("commands", ())} == given.get(
         "commands", {}
     )

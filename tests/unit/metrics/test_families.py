@@ -256,6 +256,13 @@ def test_problems_are_counted_by_severity() -> None:
     assert value(snapshot, "farm_problems", severity="warning") == 0
 
 
+@pytest.mark.parametrize(("severity", "healthy"), [("warning", 1), ("error", 0)])
+def test_the_verdict_is_a_metric(severity, healthy) -> None:
+    changed = farm_status()
+    changed["problems"] = [ProblemData(severity=severity, text="", next_step="")]
+    assert value(Scrape(changed, None, None), "farm_healthy") == healthy
+
+
 def test_changes_and_takeovers_come_from_events() -> None:
     snapshot = Scrape(None, None, totals())
     assert value(snapshot, "farm_views_started_total") == 1

@@ -114,6 +114,7 @@ def test_every_metric_is_shown_or_watched() -> None:
     bases = {re.sub(r"_(bucket|sum|count)$", "", name) for name in shown} | shown
     assert set(CATALOGUE) - bases == {
         "farm_config_info",
+        "farm_healthy",
         "farm_phase",
         "farm_problem",
         "farm_view_started",
