@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
+from functools import cache
 from glob import glob
 from ipaddress import ip_address
 from itertools import count
@@ -136,9 +137,10 @@ class ModulePlan:
     unit: str = ""
 
 
-def entries() -> list[ReadyModule]:
-    """The catalogue, by name."""
-    return [_read(path) for path in sorted(_FOLDER.glob("*.toml"))]
+@cache
+def entries() -> tuple[ReadyModule, ...]:
+    """The catalogue, by name. It is part of farmd's package, and changes only with the code."""
+    return tuple(_read(path) for path in sorted(_FOLDER.glob("*.toml")))
 
 
 async def found_here(taken: Collection[str]) -> dict[str, str]:
