@@ -6,10 +6,11 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Any, cast
 from urllib.parse import quote
@@ -135,8 +136,8 @@ class Stories(Controller):
     async def show(self) -> ControllerStatus:
         """This node's newest stories, without those of commands: many planned moves must not hide a failure."""
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
-        unwanted = [story for story in self._kept() if not story["ordered"]]
-        return ControllerStatus([_brief(story) for story in unwanted[-_SHOWN:]], findings=findings)
+        unwanted = islice((story for story in self._newest_first() if not story["ordered"]), _SHOWN)
+        return ControllerStatus([_brief(story) for story in unwanted][::-1], findings=findings)
 
     # -- writing ----------------------------------------------------------------------------------------------------
 
@@ -217,20 +218,22 @@ class Stories(Controller):
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
         """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
+        of_members = (one for one in self._during(0, _now_ms()) if one["type"].startswith("member."))
+        moves = moments_of(self._config.me.name, of_members, self._names)
         for story in self._kept():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
             if node in story["silent"] or (is_new and (is_repaired or _awaits_return(story, node))):
+                if has_gone_again(one for one in moves if one.at_ms + one.late_ms >= began_ms):
+                    continue  # A server knows only its last start, and that may belong to a later story.
                 module = "" if _is_about_nodes(story) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
-                number = int(story["id"].rpartition("-")[2])
+                number = _number(story["id"])
                 first = (one for one in self._daemon.events.since(number - 1, 1) if one["id"] == number)
                 began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
                 if began is None or began.module != module:
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
-                if has_gone_again(moments_of(self._config.me.name, self._during(began_ms, _now_ms()), self._names)):
-                    continue  # A server knows only its last start, and that may belong to a later story.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
                 await asyncio.to_thread(self._keep, await self._compose(draft))
@@ -266,18 +269,24 @@ class Stories(Controller):
 
     def _files(self) -> list[Path]:
         """Oldest first."""
-        return sorted(self._folder.glob("*.json"), key=lambda path: int(path.stem.rpartition("-")[2]))
+        return sorted(self._folder.glob("*.json"), key=lambda path: _number(path.stem))
 
     def _kept(self) -> list[StoryData]:
-        found: list[StoryData] = []
-        started_ms = up_since_ms()
-        for path in self._files():
+        """Oldest first."""
+        return [*self._newest_first()][::-1]
+
+    def _newest_first(self) -> Iterator[StoryData]:
+        """Reads a file only when it is asked for: all of them are megabytes, too much for each `status`."""
+        started_ms, unwritten = up_since_ms(), dict(self._unwritten)
+        for ident in sorted({*(path.stem for path in self._files()), *unwritten}, key=_number, reverse=True):
+            if ident in unwritten:
+                yield unwritten[ident]
+                continue
             with suppress(OSError, ValueError):
-                story: StoryData = json.loads(path.read_text())
+                story: StoryData = json.loads((self._folder / f"{ident}.json").read_text())
                 if utc_ms(story["at"]) < started_ms:  # A power cut may have left it unfinished.
                     story = after_start(story, self._config.me.name)
-                found.append(story)
-        return list(({one["id"]: one for one in found} | self._unwritten).values())
+                yield story
 
     # -- answering --------------------------------------------------------------------------------------------------
 
@@ -295,7 +304,7 @@ class Stories(Controller):
         for draft in self._book.drafts:
             if draft.ident == wanted:
                 return await self._compose(draft)
-        for story in self._kept():
+        for story in self._newest_first():
             if story["id"] == wanted:
                 return story
         author = wanted.rpartition("-")[0]
@@ -328,6 +337,11 @@ class Stories(Controller):
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+def _number(ident: str) -> int:
+    """The id of the event with which a story began."""
+    return int(ident.rpartition("-")[2])
 
 
 def _awaits_return(story: StoryData, node: str) -> bool:

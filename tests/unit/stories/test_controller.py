@@ -127,6 +127,17 @@ def test_commands_do_not_push_a_failure_out_of_the_status(node):
     assert [one["id"] for one in asyncio.run(node.controller.show()).data] == ["node1-1"]
 
 
+def test_the_status_reads_only_the_stories_that_it_shows(node, monkeypatch):
+    for number in range(1, 21):
+        node.store(id=f"node1-{number}", ordered=False)
+    monkeypatch.setattr(stories, "json", MagicMock(wraps=json))
+
+    shown = asyncio.run(node.controller.show()).data
+
+    assert [one["id"] for one in shown] == [f"node1-{number}" for number in range(16, 21)]
+    assert stories.json.loads.call_count == len(shown)
+
+
 def test_a_story_that_goes_on_is_sent_again_only_with_what_is_new(node):
     node.step(9000, RESTART)
     node.step(14_000, *WELL)
