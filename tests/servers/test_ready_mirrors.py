@@ -19,7 +19,7 @@ from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import Told, asking, go_on
-from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_power, must, other, state
+from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_power, must, other
 from tests.servers.documents import recipe
 from tests.servers.harms import HARMS, MOVES, Victims
 
@@ -230,12 +230,14 @@ def primaries(lab: Lab) -> dict[str, str]:
     """The node that has each module, when all of them have a secondary that is ready."""
     found: dict[str, str] = {}
 
-    def is_in_order(name: str) -> bool:
-        nodes = {state(lab, node, name): node for node in PAIR}
-        found[name] = nodes.get("PRIM (Ready)", "")
-        return set(nodes) == {"PRIM (Ready)", "SECOND (Ready)"}
+    def is_in_order() -> bool:
+        # One request to each node: six applications and their clients leave farmd little of two processors.
+        modules = [(node, one) for node in PAIR for one in lab.api(node).modules().data["modules"]]
+        ready = {(one["name"], one["state"]): node for node, one in modules if one["readiness"] == "Ready"}
+        found.update({name: ready.get((name, "PRIM"), "") for name in UNITS})
+        return all((name, role) in ready for name in UNITS for role in ("PRIM", "SECOND"))
 
-    Farm(lab).wait("each has a primary and a secondary", lambda: all(map(is_in_order, UNITS)), seconds=300)
+    Farm(lab).wait("each has a primary and a secondary", is_in_order, seconds=300)
     return found
 
 
