@@ -246,11 +246,12 @@ def test_the_command_prints_warnings_on_stderr_and_the_status_on_stdout(farm: Se
     assert result.stderr == "farmctl: warning: the engine is slow\n"
 
 
-def test_json_is_the_daemons_envelope(farm: Served) -> None:
+def test_json_is_the_daemons_envelope_with_the_verdict(farm: Served) -> None:
     result = farmctl("status", "--json", FARMCTL_SOCKET=str(farm.path))
 
     answer = json.loads(result.stdout)
-    assert (answer["kind"], answer["data"]) == ("FarmStatus", farm_status())
+    assert answer["kind"] == "FarmStatus"
+    assert answer["data"] == farm_status() | {"healthy": True, "unhealthy_because": []}
 
 
 def test_check_exits_3_and_still_shows(farm: Served) -> None:
