@@ -36,8 +36,12 @@ def build(root: Path = ROOT) -> list[Path]:
 
 
 def build_filter(root: Path) -> list[Path]:
-    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, once for XDP and once for tc."""
-    return [_build_object(root, "farm.bpf.o"), _build_object(root, "farm_tc.bpf.o", "-DFARM_TC")]
+    """Compile `ebpf/farm.bpf.c` for the kernel's virtual machine, in the builds of `farmd.filter.control`."""
+    return [
+        _build_object(root, "farm.bpf.o"),
+        _build_object(root, "farm_pull.bpf.o", "-DFARM_PULL"),
+        _build_object(root, "farm_tc.bpf.o", "-DFARM_TC"),
+    ]
 
 
 def _build_object(root: Path, name: str, *defines: str) -> Path:

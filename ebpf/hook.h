@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// The filter is compiled twice: for XDP, and with FARM_TC for tc ingress. This file has all that the two differ in.
+// The filter is compiled for XDP, with and without FARM_PULL, and with FARM_TC for tc ingress. This file has all that
+// the builds differ in.
 //
 // Frames are read through pointers, but written only by the functions here, after which all pointers are stale. Before
 // a tc program that writes through a pointer, the kernel copies the headers of every shared packet, whoever it is for.
@@ -10,7 +11,6 @@
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
 #include <linux/pkt_cls.h>
-#include <bpf/bpf_core_read.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
@@ -204,25 +204,35 @@ static __always_inline long address_to_host(frame_context *ctx, const void *mac)
 	return write_ethernet(ctx, 0, mac, ETH_ALEN);
 }
 
-// Linux 6.18 has this function. The verifier's own list of functions tells whether the running kernel does.
-extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 bytes) __ksym __weak;
-enum special_kfunc_type {
-	KF_bpf_xdp_pull_data
-};
+#ifdef FARM_PULL
+
+// Linux 6.18 has this function. A build must name nothing that its kernel lacks, not even weakly: libbpf 1.1 would
+// search the kernel's modules for it, and fail without CAP_SYS_ADMIN.
+extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 bytes) __ksym;
 
 // A driver may put the whole frame into further buffers, where no parser of ours looks. Fetches the fast lane's headers
-// from there. If they stay hidden, farm_judge_hidden() decides.
+// from there.
 static __always_inline long pull_headers(frame_context *ctx)
 {
 	__u64 bytes;
 
-	if (likely((void *)(long)ctx->data + PLAIN_BYTES <= (void *)(long)ctx->data_end) ||
-	    !bpf_core_enum_value_exists(enum special_kfunc_type, KF_bpf_xdp_pull_data))
+	if (likely((void *)(long)ctx->data + PLAIN_BYTES <= (void *)(long)ctx->data_end))
 		return 0;
 	bytes = bpf_xdp_get_buff_len(ctx);
 	bpf_xdp_pull_data(ctx, bytes < PULLED_BYTES ? bytes : PULLED_BYTES);
 	return 0;
 }
+
+#else
+
+// Headers in further buffers stay hidden, and farm_judge_hidden() decides.
+static __always_inline long pull_headers(frame_context *ctx)
+{
+	(void)ctx;
+	return 0;
+}
+
+#endif
 
 // The same for all that the long way may read. A driver's first buffer has that.
 static __always_inline long pull_all_headers(frame_context *ctx)

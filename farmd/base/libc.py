@@ -6,10 +6,15 @@ from __future__ import annotations
 import ctypes
 import os
 import struct
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 _library = ctypes.CDLL(None, use_errno=True)
+_CAPABILITY_VERSION_3 = 0x20080522
+_CAPABILITY_SETS = struct.Struct("=6I")
+"""Effective, permitted and inheritable: first their low words, then their high words."""
 
 buffer = ctypes.create_string_buffer
 """Room for what a call fills in: `buffer(size)`, or `buffer(begin, size)`."""
@@ -32,3 +37,20 @@ def file_system_magic(place: Path | int) -> int:
     else:
         call("statfs", os.fsencode(place), answer)
     return int(struct.unpack_from("=q", answer)[0])
+
+
+@contextmanager
+def only_capabilities(numbers: Iterable[int]) -> Iterator[None]:
+    """Switch off this thread's other capabilities until the block ends. Raises OSError."""
+    mask = sum(1 << number for number in numbers)
+    header = buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
+    before = buffer(_CAPABILITY_SETS.size)
+    call("capget", header, before)
+    words = list(_CAPABILITY_SETS.unpack(before))
+    words[0] &= mask
+    words[3] &= mask >> 32
+    call("capset", header, _CAPABILITY_SETS.pack(*words))
+    try:
+        yield
+    finally:
+        call("capset", header, before)

@@ -8,33 +8,35 @@ import os
 import platform
 from pathlib import Path
 
+from farmd.base import libc
 from farmd.base.errors import KernelError, reason
 from farmd.base.files import selinux
 from farmd.base.files.mount_table import MountTable
 from farmd.base.net import sysctl
 from farmd.doctor.facts import HostFacts
-from farmd.filter.control import OBJECT, TC_OBJECT
+from farmd.doctor.host import NEEDED
+from farmd.filter import control
 from farmd.filter.kernel import capabilities, load
 from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
 from farmd.host.realtime import lock_memory, run_first
 
-_BTF = Path("/sys/kernel/btf/vmlinux")
 _CLOCK = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource")
-_PROGRAMS = ("farm_filter", "farm_explain", "farm_renew")
 
 
 def ask(pin_dir: Path) -> HostFacts:
     """Facts about this machine. Raises KernelError."""
-    refusal, advice = _try_object()
     realtime, memory = _try_engine_rights()
+    refusal, advice = _try_loading({control.xdp_object(): control.PROGRAMS, control.TC_OBJECT: control.TC_PROGRAMS})
+    fence_refusal, _ = _try_loading({control.OBJECT: control.FENCE_PROGRAMS})
     mounts = MountTable()
     return HostFacts(
         release=platform.release(),
         jit=sysctl.read("core/bpf_jit_enable"),
-        btf=_BTF.exists(),
+        btf=control.KERNEL_BTF.exists(),
         capabilities=capabilities(),
         object_refusal=refusal,
         object_advice=advice,
+        fence_refusal=fence_refusal,
         bpffs_at=bpffs_of(pin_dir, mounts),
         clock_source=next(iter(_lines(_CLOCK)), None),
         realtime_refusal=realtime,
@@ -65,10 +67,15 @@ def _lines(path: Path) -> list[str]:
         raise DOCTOR_CANNOT_READ.error(path=path, cause=reason(error)) from error
 
 
-def _try_object() -> tuple[str | None, str]:
+def _try_loading(programs: dict[Path, tuple[str, ...]]) -> tuple[str | None, str]:
+    """Return why farmd.service could not load these programs, and the next step; None if it could.
+
+    Root may load what the unit may not, so the trial has only the unit's capabilities.
+    """
     try:
-        load(OBJECT, {}, _PROGRAMS).close()
-        load(TC_OBJECT, {}, ("farm_filter",)).close()
+        with libc.only_capabilities(NEEDED.values()):
+            for path, names in programs.items():
+                load(path, {}, names).close()
     except KernelError as error:
         return f"{error.subject}: {error.cause}", error.next_step
     return None, ""

@@ -43,7 +43,7 @@ PINS = Path("/sys/fs/bpf/farmd")
 def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     """Every finding about this node. Changes nothing; takes a few seconds, most of it waiting for answers."""
     if config.delivery is Delivery.EXTERNAL and config.me.role is Role.NODE:
-        yield from _guarded("host", lambda: host.judge_without_filter(ask_host.ask(config.pin_dir)))
+        yield from _guarded("host", lambda: host.judge_external(ask_host.ask(config.pin_dir)))
         yield from _behind_balancer(config)
     elif config.me.role is Role.NODE:
         yield from _guarded("host", lambda: host.judge(ask_host.ask(config.pin_dir), config.pin_dir))

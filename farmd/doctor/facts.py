@@ -32,6 +32,8 @@ class HostFacts:
     """`enforcing` or `permissive`; "": it is off."""
     unlabelled_mirrors: tuple[str, ...] = ()
     """Where mirrors are mounted without an SELinux label."""
+    fence_refusal: str | None = None
+    """Why the kernel refused the fence alone; None: it took it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from farmd.findings.catalogue.doctor import (
     CLOCK_SLOW,
     CLOCK_STOPS_IN_PAUSE,
     CLOCK_UNKNOWN,
+    FENCE_REFUSED,
     FILTER_REFUSED,
     KERNEL_TOO_OLD,
     MEMORY_LOCK_REFUSED,
@@ -26,7 +27,7 @@ from farmd.findings.catalogue.doctor import (
 
 OLDEST_KERNEL = (6, 1)
 NEEDED = {"CAP_NET_ADMIN": 12, "CAP_NET_RAW": 13, "CAP_PERFMON": 38, "CAP_BPF": 39}
-"""Capabilities without which farmd cannot work, and their numbers."""
+"""The capabilities of farmd.service, and their numbers."""
 _BPFFS = Path("/sys/fs/bpf")
 _CLOCK_STOPS = ("xen", "hyperv_clocksource_tsc_page", "hyperv_clocksource_msr")
 """`kvm-clock` stops, too, but the engine notices that (`farmd.cluster.engine.pauses`)."""
@@ -46,6 +47,12 @@ def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     yield memory_lock(facts)
     if facts.selinux:
         yield selinux(facts)
+
+
+def judge_external(facts: HostFacts) -> Iterator[Diagnosis]:
+    """The findings that concern a node whose clients a load balancer or a router brings."""
+    yield lone_fence(facts)
+    yield from judge_without_filter(facts)
 
 
 def judge_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
@@ -96,7 +103,14 @@ def program(facts: HostFacts) -> Diagnosis:
     """The kernel's verifier has the last word on the filter."""
     if facts.object_refusal is not None:
         return found("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
-    return ok("filter-loads", "the kernel accepts the filter (tried without attaching it)")
+    return ok("filter-loads", "the kernel accepts filter and fence with the capabilities of farmd.service")
+
+
+def lone_fence(facts: HostFacts) -> Diagnosis:
+    """Judge whether a node without a filter can load the fence, which only a database needs."""
+    if facts.fence_refusal is None:
+        return ok("fence-loads", "the kernel accepts the fence with the capabilities of farmd.service")
+    return found("fence-loads", FENCE_REFUSED(why=facts.fence_refusal))
 
 
 def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:

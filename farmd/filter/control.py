@@ -8,6 +8,7 @@ import struct
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Self
 
@@ -28,13 +29,32 @@ from farmd.model.rules import Address, ClientConnection, RuleBook
 from farmd.model.view import ConfigId
 
 OBJECT = Path(__file__).with_name("farm.bpf.o")
-"""The compiled filter, shipped with the package."""
+"""The XDP filter, the fence and their helper programs, for every supported kernel."""
+PULL_OBJECT = OBJECT.with_name("farm_pull.bpf.o")
+"""The same for kernels that have `bpf_xdp_pull_data`. `ebpf/hook.h` says why it is a build of its own."""
 TC_OBJECT = OBJECT.with_name("farm_tc.bpf.o")
-"""The same source, compiled for tc ingress."""
+"""The filter for tc ingress."""
+KERNEL_BTF = Path("/sys/kernel/btf/vmlinux")
+
+PROGRAMS = ("farm_filter", "farm_explain", "farm_renew", "farm_replay", "farm_fence")
+TC_PROGRAMS = ("farm_filter",)
+FENCE_PROGRAMS = ("farm_fence", "farm_renew")
+"""What a node without a filter loads."""
 _TC_FILTER, _TIE = "farm_filter_tc", "farm_tie"
-_PROGRAMS = ("farm_filter", "farm_explain", "farm_renew", "farm_replay", "farm_fence")
 _ACTIVE = struct.Struct("=II")  # struct farm_active: generation, abi
 _SHORTEST_FRAME = 14
+
+
+@cache
+def xdp_object() -> Path:
+    """Return the XDP build for the running kernel.
+
+    The kernel's own table of names decides, not its version: vendors backport.
+    """
+    try:
+        return PULL_OBJECT if b"\0bpf_xdp_pull_data\0" in KERNEL_BTF.read_bytes() else OBJECT
+    except OSError:
+        return OBJECT
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,14 +106,14 @@ class Filter:
         """
         chosen = choose(config, interfaces)
         bpffs.prepare(config.pin_dir)
-        path = object_path or OBJECT
+        path = object_path or xdp_object()
         pinned, why_fresh = _pinned_maps(config.pin_dir, path)
         image = hashlib.sha256(path.read_bytes() + TC_OBJECT.read_bytes()).hexdigest()
         programs = _pinned_programs(config.pin_dir, image) if pinned else {}
         if programs:
             loaded = Loaded(pinned | {_TIE: open_pin(Map, config.pin_dir / fence.TIE)}, programs)
         else:
-            loaded = load(path, pinned, _PROGRAMS)
+            loaded = load(path, pinned, PROGRAMS)
             for entry in pinned.values():
                 entry.close()
             _add_tc_filter(loaded, config.pin_dir)
@@ -303,7 +323,7 @@ def _add_tc_filter(loaded: Loaded, pin_dir: Path) -> None:
         reuse = dict(loaded.maps)
         with suppress(FileNotFoundError):
             reuse[_TIE] = held.enter_context(Map.get(pin_dir / fence.TIE))
-        made = held.enter_context(closing(load(TC_OBJECT, reuse, ("farm_filter",))))
+        made = held.enter_context(closing(load(TC_OBJECT, reuse, TC_PROGRAMS)))
         loaded.maps[_TIE] = made.maps.pop(_TIE)
         loaded.programs[_TC_FILTER] = made.programs.pop("farm_filter")
 
@@ -313,7 +333,7 @@ def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
 
     To have the kernel verify them again takes most of a second on a busy server, at each reload.
     """
-    mark, pins = pin_dir / waiting.IMAGE, {name: _pin_path(pin_dir, name) for name in (*_PROGRAMS, _TC_FILTER)}
+    mark, pins = pin_dir / waiting.IMAGE, {name: _pin_path(pin_dir, name) for name in (*PROGRAMS, _TC_FILTER)}
     if not mark.is_symlink() or str(mark.readlink()) != image:
         return {}
     if not all(pin.exists() for pin in (*pins.values(), pin_dir / fence.TIE)):

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from farmd.filter import bpffs, fence, waiting
-from farmd.filter.control import OBJECT, purge
+from farmd.filter.control import FENCE_PROGRAMS, OBJECT, purge
 from farmd.filter.kernel import Map, Program, load, open_pin
 
 
@@ -59,7 +59,7 @@ def acts(pins: Path) -> bool:
 
 def _load(pin_dir: Path, image: str) -> None:
     folder = waiting.folder(pin_dir)
-    loaded = load(OBJECT, {}, ("farm_fence", "farm_renew"))
+    loaded = load(OBJECT, {}, FENCE_PROGRAMS)
     try:
         # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.
         fence.put(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)

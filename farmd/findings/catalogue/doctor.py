@@ -258,6 +258,11 @@ MIRROR_ONE_COPY = warning(
 FENCE_UNCHECKED = warning(
     "fence-unchecked", "only root can see whether the kernel has a fence", "Run `farmctl doctor` as root"
 )
+FENCE_REFUSED = warning(
+    "fence-refused",
+    "the fence cannot be loaded, so a database might go on answering if this server hangs: {why}",
+    "Run `farmctl doctor` as root. The fence needs Linux 6.1 or newer with BTF. A node without a database needs none",
+)
 FENCE_ABSENT = warning(
     "fence-absent",
     "the kernel has no fence: if this server hangs, its database may go on answering",

@@ -13,8 +13,6 @@ struct tcphdr;
 #define __uint(name, value) int(*name)[value]
 #define __type(name, value) typeof(value) *name
 #define preserve_access_index
-#define __ksym
-#define __weak
 #undef __always_inline
 #define __always_inline inline __attribute__((always_inline))
 #undef __noinline
@@ -29,7 +27,6 @@ void *bpf_ringbuf_reserve(void *map, __u64 bytes, __u64 flags);
 void bpf_ringbuf_submit(void *record, __u64 flags);
 void bpf_ringbuf_discard(void *record, __u64 flags);
 long bpf_xdp_load_bytes(struct xdp_md *ctx, __u32 offset, void *to, __u32 bytes);
-__u64 bpf_xdp_get_buff_len(struct xdp_md *ctx);
 long bpf_skb_load_bytes(const void *skb, __u32 offset, void *to, __u32 bytes);
 long bpf_redirect(__u32 ifindex, __u64 flags);
 long bpf_skb_store_bytes(struct __sk_buff *skb, __u32 offset, const void *from, __u32 bytes, __u64 flags);
