@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -71,42 +70,11 @@ class Positions:
             tree = value
         return Place.at(self._text, offset)
 
-    def replaced(self, values: Mapping[Path, str]) -> str:
-        """The text with `values` in the place of the single values at their paths."""
-        spans = sorted((span.start, span.stop, values[path]) for path, span in _spans(self._tree, ()) if path in values)
-        pieces, done = [], 0
-        for start, stop, value in spans:
-            pieces += [self._text[done:start], value]
-            done = stop
-        return "".join([*pieces, self._text[done:]])
-
-    def with_top_value(self, key: str, value: str) -> str:
-        """The text with `value` for a key above all tables. A new key follows the comments at the file's beginning."""
-        old = _child(self._tree, key)[1]
-        if old is not None:
-            return self._text[: old.span().start] + value + self._text[old.span().stop :]
-        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", self._text)
-        at = head.end() if head else 0
-        return f"{self._text[:at]}{key} = {value}\n{self._text[at:]}"
-
     def _header(self, table: str, index: int, default: int) -> int:
         """Where the name in the `index`-th `[[table]]` header stands: array tables carry no span of their own."""
         headers = re.finditer(rf"^[ \t]*\[\[[ \t]*[\"']?({re.escape(table)})[\"']?[ \t]*\]\]", self._text, re.MULTILINE)
         starts = [match.start(1) for match in headers]
         return starts[index] if index < len(starts) else default
-
-
-def _spans(tree: Any, path: Path) -> Iterator[tuple[Path, slice]]:
-    """Where each single value below `tree` stands."""
-    inner = tree.inner() if hasattr(tree, "inner") else tree
-    if isinstance(inner, dict):
-        for key, value in inner.items():
-            yield from _spans(value, (*path, key.inner()))
-    elif isinstance(inner, list):
-        for index, value in enumerate(inner):
-            yield from _spans(value, (*path, index))
-    else:
-        yield path, tree.span()
 
 
 def _child(tree: Any, step: str | int) -> tuple[Any, Any]:

@@ -17,9 +17,10 @@ from farmd.base.errors import ConfigError
 from farmd.base.phrases import closest, listed, suggestion
 from farmd.config import spellings
 from farmd.config.durations import seconds
+from farmd.config.edit import with_spellings
 from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
 from farmd.config.positions import EntryPart, Mistake, Path
-from farmd.config.toml_text import MAX_PROBLEMS, config_error, tables, with_values
+from farmd.config.toml_text import MAX_PROBLEMS, config_error, tables
 
 _T = TypeVar("_T", bound=Table)
 
@@ -61,7 +62,7 @@ def plainly(shape: type[Table], text: str) -> str:
     """
     with suppress(ConfigError):
         if respelt := _read(shape, text, FilePath())[1]:
-            return with_values(text, respelt)
+            return with_spellings(text, respelt)
     return text
 
 

@@ -6,17 +6,17 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from contextlib import suppress
+from datetime import date, time
 from itertools import islice
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import ConfigError, Problem
-from farmd.config.positions import Mistake, Path, Place, Positions
+from farmd.config.positions import Mistake, Place, Positions
 from farmd.config.text_file import decode, naming_characters, read_bytes
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable
 
 
 MAX_DEPTH = 16
@@ -27,7 +27,7 @@ MAX_WORDS = 50_000
 """Keys, values and brackets. A farm.toml with 64 members and 1000 rules has about 15,000."""
 MAX_PROBLEMS = 100
 """So many mistakes of one file are reported. Each costs a search for its place, and for what was meant."""
-_TOKEN = re.compile(
+TOKEN = re.compile(
     r"""
     (?P<comment>\#[^\n]*)
     | (?P<string>
@@ -66,42 +66,27 @@ def config_error(found: Iterable[Mistake], text: str, path: FilePath) -> ConfigE
     return ConfigError(tuple(sorted(problems, key=lambda problem: (problem.line, problem.column))))
 
 
-def with_values(text: str, values: Mapping[Path, object]) -> str:
-    """The TOML `text` with other single values at these paths. Comments and layout stay; lines end in LF."""
-    positions = _positions(text)
-    if positions is None:
-        return text
-    # Texts, numbers, truth values and lists of them are written alike in JSON and TOML.
-    return positions.replaced({path: json.dumps(value, ensure_ascii=False) for path, value in values.items()})
-
-
-def with_top_values(text: str, values: Mapping[str, object]) -> str:
-    """The TOML `text` with these keys above its tables, whether it has them or not. Comments and layout stay.
-
-    Raises ValueError with a key that cannot be replaced, as one that is written as a table.
-    """
-    for key, value in reversed(list(values.items())):
-        expected, positions = tomllib.loads(text) | {key: json.loads(json.dumps(value))}, _positions(text)
-        text = positions.with_top_value(key, inline(value)) if positions else ""
-        with suppress(tomllib.TOMLDecodeError):
-            if tomllib.loads(text) == expected:
-                continue
-        raise ValueError(key)
-    return text
-
-
 def inline(value: object) -> str:
-    """A text, number or truth value, a list of them, or a dict of such values, as TOML on one line."""
-    if not isinstance(value, dict):
-        return json.dumps(value, ensure_ascii=False)
-    pairs = (f"{key if re.fullmatch(r'[A-Za-z0-9_-]+', key) else inline(key)} = {inline(value[key])}" for key in value)
-    return f"{{ {', '.join(pairs)} }}" if value else "{}"
+    """Return a value as TOML on one line."""
+    if isinstance(value, dict):
+        pairs = ", ".join(f"{key_text(key)} = {inline(one)}" for key, one in value.items())
+        return f"{{ {pairs} }}" if value else "{}"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(inline, value))}]"
+    if isinstance(value, float | date | time):
+        return str(value)
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")  # Only JSON allows DEL as it is.
+
+
+def key_text(key: str) -> str:
+    """Return a key as TOML, in quotes if it needs them."""
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else inline(key)
 
 
 def _check_limits(text: str, path: FilePath) -> None:
     """One pass that refuses what would cost tomllib too much."""
     depth = dots = words = 0
-    for token in _TOKEN.finditer(text):
+    for token in TOKEN.finditer(text):
         kind, first = token.lastgroup, text[token.start()]
         depth = max(0, depth + (first in "[{") - (first in "]}"))
         dots = dots + (first == ".") if kind or first == "." else 0

@@ -8,16 +8,20 @@ import difflib
 import json
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
 
 from farmd.base.errors import ConfigError
+from farmd.config.edit import Remove, Rename, Set, edit, means, section_text, values_of
 from farmd.config.farm.reader import plain_farm
+from farmd.config.positions import EntryPart, Path
 from farmd.config.store_url import CREDENTIALS
 from farmd.config.toml_text import tables
 
+# Each node computes the shared text and a timed undo by itself, and all releases must get the same digest. So these
+# patterns fix the bytes, comments included. Their result counts only if it has the right values; else `edit` makes it.
+_ADDRESSES = re.compile(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""")
 _OWN_TABLE = re.compile(r"(?ms)^[ \t]*\[[ \t]*node[ \t]*\][^\n]*\n.*?(?=^\s*\[|\Z)")
 
 FARM_TOML, FARM_KEY, AUTHORITY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.pem", "ca.key"
@@ -79,13 +83,30 @@ class ClusterFiles:
 
 def shared(farm_toml: str) -> str:
     """`farm_toml` as all servers get it: with plain spellings, and without `[node]`, which is each server's own."""
-    return plain_farm(_OWN_TABLE.sub("", f"{farm_toml}\n").rstrip() + "\n")
+    return plain_farm(_split(farm_toml)[0].rstrip() + "\n")
 
 
 def with_own(farm_toml: str, here: str) -> str:
     """`farm_toml` with the `[node]` table of the text `here`."""
-    own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(f"{here}\n"))
+    own = _split(here)[1]
     return f"{shared(farm_toml)}\n{own}" if own else shared(farm_toml)
+
+
+def _split(text: str) -> tuple[str, str]:
+    """Return a farm.toml without its `[node]`, and that table. The text may have mistakes."""
+    rest = _OWN_TABLE.sub("", f"{text}\n")
+    own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(f"{text}\n"))
+    try:
+        values = values_of(text)
+    except ConfigError:  # A server keeps its own table also when another line is wrong.
+        return rest, own
+    node = values.pop("node", {})
+    if means(rest, values) or not isinstance(node, dict):
+        return rest, own
+    own = section_text(text, ("node",))
+    if not means(own, {"node": node}):  # Dotted keys or an inline table cannot follow the other tables.
+        own = edit("", *(Set(("node", key), value) for key, value in node.items()))
+    return edit(text, Remove(("node",))), own
 
 
 def same_members(older: str, newer: str) -> MemberPairs:
@@ -167,32 +188,34 @@ def _inside(path: str) -> str:
 
 
 def _with_addresses(text: str, pairs: MemberPairs) -> str:
-    """The older farm.toml `text` with the addresses that its members have now."""
+    """Return the older farm.toml `text` with the addresses that its members have now."""
     moved = {old["addresses"][0]: new["addresses"] for old, new in pairs if old["addresses"] != new["addresses"]}
 
     def move(found: re.Match[str]) -> str:
         new = next((moved[word] for word in re.split("[\"']", found[2]) if word in moved), None)
         return found[0] if new is None else found[1] + json.dumps(new)
 
-    return re.sub(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""", move, text)
+    members = enumerate(one["addresses"][0] for one in values_of(text).get("member", ()))
+    meant = edit(text, *(Set(("member", i, "addresses"), moved[first]) for i, first in members if first in moved))
+    released = _ADDRESSES.sub(move, text)
+    return released if means(released, values_of(meant)) else meant
 
 
 def _with_name(text: str, old: str, new: str) -> str:
-    """A farm.toml or module.toml that calls the member `old` by the name `new`.
-
-    A group or a path may have the same name. So this tries each place, and lets the TOML reader say what it names.
-    """
-    for found in reversed(list(re.finditer(re.escape(old), text))):
-        tried = text[: found.start()] + new + text[found.end() :]
-        with suppress(ConfigError):
-            if _members_named(tried).count(new) > _members_named(text).count(new):
-                text = tried
-    return text
+    """Return a farm.toml or module.toml that calls the member `old` by the name `new`."""
+    return edit(text, *(Rename(path, new, part) for name, path, part in _mentions(values_of(text)) if name == old))
 
 
-def _members_named(text: str) -> list[str]:
-    """Each mention of a member in a farm.toml or module.toml."""
-    file = tables(text)
-    names = [one.get("name") for one in file.get("member", ())]
-    names += [name for one in (file, *file.get("group", ())) for name in one.get("weights", ())]
-    return [*names, *file.get("farm", {}).get("voters", ()), *file.get("nodes", ())]
+def _mentions(file: Mapping[str, Any]) -> Iterator[tuple[str, Path, EntryPart]]:
+    """Yield each name of a member in a farm.toml or module.toml, with its place."""
+    for i, member in enumerate(file.get("member", ())):
+        yield member.get("name"), ("member", i, "name"), EntryPart.VALUE
+    for i, name in enumerate(file.get("farm", {}).get("voters", ())):
+        yield name, ("farm", "voters", i), EntryPart.VALUE
+    for i, name in enumerate(file.get("nodes", ())):
+        yield name, ("nodes", i), EntryPart.VALUE
+    for name in file.get("weights", ()):
+        yield name, ("weights", name), EntryPart.KEY
+    for i, group in enumerate(file.get("group", ())):
+        for name in group.get("weights", ()):
+            yield name, ("group", i, "weights", name), EntryPart.KEY

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import BadRequest, ConfigError, Problem
+from farmd.config.edit import Remove, edit
 from farmd.config.module.reader import MODULE_FILE, load_module, plain_module
 from farmd.config.module.values import CheckKind, ModuleConfig
 from farmd.config.positions import Mistake
 from farmd.config.text_file import encoding_of
-from farmd.config.toml_text import tables
 from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.model.nodes import Role
 
@@ -25,8 +25,6 @@ MODULES = "modules"
 MOST_BYTES = 700 << 10
 """Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
-_RULE = re.compile(r"(?m)^[ \t]*\[\[\s*rule\s*\]\].*(?:(?:\n[ \t\r]*(?:#.*)?)*\n[ \t]*[^\s#\[].*)*(?:\r?\n)*")
-"""A `[[rule]]` up to its last key. Comments below that belong to the next table."""
 
 
 def load_modules(farm_toml: Path) -> tuple[ModuleConfig, ...]:
@@ -150,19 +148,14 @@ def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: 
 
     Such a rule would count again, and spread clients over two databases that know nothing of each other.
     """
-    from farmd.config.farm.schema import FarmFile, RuleTable
-    from farmd.config.schema_errors import plainly
+    from farmd.config.farm.schema import FarmFile
+    from farmd.config.schema_errors import read_shape
 
     rules = (rule for module in modules if module.name == removed and module.pair for rule in module.rules)
     taken = {(rule.vip, rule.protocol, rule.ports) for rule in rules}
-
-    def kept(found: re.Match[str]) -> str:
-        rule = RuleTable.model_validate(tables(found[0])["rule"][0])
-        return "" if (rule.vip, rule.protocol, rule.port) in taken else found[0]
-
-    plain = plainly(FarmFile, text)
-    rest = _RULE.sub(kept, plain)
-    return text if rest == plain else rest
+    own = read_shape(FarmFile, text, Path("farm.toml")).rule if taken else []
+    edits = [Remove(("rule", i)) for i, rule in enumerate(own) if (rule.vip, rule.protocol, rule.port) in taken]
+    return edit(text, *reversed(edits))
 
 
 def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:

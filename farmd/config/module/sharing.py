@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 
+from farmd.config.edit import Append, edit
 from farmd.config.shared_paths import SharedPath
 
 _SETTINGS = {
@@ -32,20 +32,14 @@ def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
     reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload and not one.nodes))
     shared = SharedPath("/etc/letsencrypt", validate=validate, reload=reload, auto=True, certbot=True)
     head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
-    return head + render_shared([shared])
+    return with_shared(head, [shared])
 
 
-def render_shared(shared: Iterable[SharedPath]) -> str:
-    """Tables for the end of a module.toml, without what is the default."""
-    lines, usual = [], _keys(SharedPath(""))
-    for one in shared:
-        lines += ["", "[[shared]]"]
-        lines += [
-            f"{key} = {json.dumps(value, ensure_ascii=False)}"
-            for key, value in _keys(one).items()
-            if value != usual[key]
-        ]
-    return "".join(f"{line}\n" for line in lines)
+def with_shared(text: str, shared: Iterable[SharedPath]) -> str:
+    """Return the module.toml `text` with a table for each path, without what is the default."""
+    usual = _keys(SharedPath(""))
+    added = ({key: value for key, value in _keys(one).items() if value != usual[key]} for one in shared)
+    return edit(text, *(Append(("shared",), table) for table in added), file="module.toml")
 
 
 def _keys(one: SharedPath) -> dict[str, object]:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, writing
 from farmd.base.files.durable import exchange, replace_file, sync_folder, sync_tree
+from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules, without_replaced_rules
@@ -24,7 +25,7 @@ from farmd.config.module.source import name_of, shown_as, stage
 from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
 from farmd.config.safekit.package import is_package, read_macros, write_macros
-from farmd.config.toml_text import read_text, tables, with_top_values
+from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.files import (
     DATA_DIRECTORY_MISSING,
     MODULE_NAMES_NO_NODE,
@@ -173,7 +174,7 @@ def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
     if port != pair.port and is_safekit:
         write_macros(staged, macros | {PORT_MACRO: str(port)})
     elif port != pair.port:
-        text = with_top_values(read_text(staged / MODULE_FILE), {"mirror_port": port})
+        text = edit(read_text(staged / MODULE_FILE), Set(("mirror_port",), port), file=MODULE_FILE)
         (staged / MODULE_FILE).write_text(text)
 
 

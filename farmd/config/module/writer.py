@@ -14,7 +14,7 @@ from dataclasses import replace
 from farmd.config.durations import UNITS
 from farmd.config.module.reader import usual_agent_name, usual_check
 from farmd.config.module.schema import CHECK_KEYS, TAKEOVERS
-from farmd.config.module.sharing import render_shared
+from farmd.config.module.sharing import with_shared
 from farmd.config.module.values import (
     MIRROR_PORT,
     AllFail,
@@ -76,7 +76,7 @@ def render_module(module: ModuleConfig) -> str:
             lines += ["", "[[check]]", *_check(check, is_floating=is_floating)]
     for hook in module.hooks:
         lines += ["", "[[hook]]", *_hook(hook)]
-    return "\n".join(lines).strip() + "\n" + render_shared(module.shared)
+    return with_shared("\n".join(lines).strip() + "\n", module.shared)
 
 
 def as_plain(module: ModuleConfig) -> ModuleConfig:

@@ -9,14 +9,14 @@ from contextlib import suppress
 from ipaddress import ip_address
 from itertools import chain, count
 
-from farmd.config.toml_text import tables
+from farmd.config.edit import Append, edit, values_of
 from farmd.findings.catalogue.console import TYPED_PORT_INVALID, TYPED_VIP_INVALID
 
 _PORTS = re.compile(r"(any|[1-9][0-9]{0,4}(?:-[1-9][0-9]{0,4})?)(?:/(tcp|udp))?")
 
 
 def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()) -> str:
-    """`farm_toml`, unchanged, followed by rules for `ports`. `taken`: names in use elsewhere. Raises FarmError.
+    """Return `farm_toml` with rules for `ports`. `taken`: names in use elsewhere. Raises FarmError.
 
     Ports join the group that the VIP has already. A new VIP gets a group of its own: while nothing listens on it, the
     clients of other VIPs must not be affected.
@@ -25,22 +25,22 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
     if not address:
         raise TYPED_VIP_INVALID.error(text=vip.strip())
     wanted = _ports(ports)
-    file = tables(farm_toml)
+    file = values_of(farm_toml)
     rules = file.get("rule", [])
     names = {*taken, *(one.get("name") for one in (*rules, *file.get("group", [])))}
     added = []
     if address not in {_canonical(one.get("address")) for one in file.get("vip", [])}:
-        added.append(f'[[vip]]\naddress = "{address}"\n')
+        added.append(Append(("vip",), {"address": address}))
     group = next((one.get("group", "default") for one in rules if _canonical(one.get("vip")) == address), None)
     if group is None:
         group = _unused("vip-" + re.sub(r"\W+", "-", address).strip("-"), names)
-        added.append(f'[[group]]\nname = "{group}"\n')
+        added.append(Append(("group",), {"name": group}))
     for port, protocol in wanted:
         names.add(name := _unused(f"{protocol}-{port}", names))
-        value = port if port.isdecimal() else f'"{port}"'
-        keys = f'name = "{name}"\nvip = "{address}"\nprotocol = "{protocol}"\nport = {value}\ngroup = "{group}"'
-        added.append(f"[[rule]]\n{keys}\n")
-    return "\n".join([farm_toml.removesuffix("\n") + "\n", *added])
+        value = int(port) if port.isdecimal() else port
+        rule = {"name": name, "vip": address, "protocol": protocol, "port": value, "group": group}
+        added.append(Append(("rule",), rule))
+    return edit(farm_toml, *added)
 
 
 def _ports(text: str) -> Sequence[tuple[str, str]]:

@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 
+from farmd.base.errors import ConfigError
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import check_name, without_replaced_rules
 from farmd.config.module.reader import plain_module
@@ -60,7 +62,8 @@ def without_member(files: ClusterFiles, name: str) -> ClusterFiles:
     """`files` without the member `name`, its vote and its weights. NotFound without such a member."""
     modules = dict(files.modules)
     for path, file in files.modules.items():
-        if path.endswith(MODULE_TOML):
-            text = farm_text.without_weight(file.data.decode(errors="surrogateescape"), name)
-            modules[path] = replace(file, data=text.encode(errors="surrogateescape"))
+        if path.endswith(MODULE_TOML) and path.count("/") == 1:
+            with suppress(ConfigError):  # In a SafeKit package, a file of this name may hold anything.
+                text = farm_text.without_weight(file.data.decode(errors="surrogateescape"), name, path)
+                modules[path] = replace(file, data=text.encode(errors="surrogateescape"))
     return replace(files, farm_toml=farm_text.without_member(files.farm_toml, name), modules=modules)

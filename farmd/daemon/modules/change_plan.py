@@ -10,17 +10,18 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.phrases import in_bytes, listed
+from farmd.config.edit import Set, edit
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import size
 from farmd.config.module.pair import check_contents, check_directories
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import ModuleConfig, PairConfig
-from farmd.config.toml_text import read_text, with_top_values
+from farmd.config.toml_text import read_text
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import MirrorModule
 from farmd.daemon.modules.plan import examine_other, refuse_closed_ports, refuse_unfit_standby, undecided
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY, KEY_NOT_REWRITTEN
+from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
 from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
 from farmd.host import datafolders
 from farmd.model.mirror_change import MirrorChangePlan
@@ -105,7 +106,5 @@ def _text(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
     keys = ("nodes", "directories", "exclude", "default_primary", "user_ids", "group_ids")
     values = {key: getattr(new, key) for key in keys if getattr(new, key) != getattr(old, key)}
     values |= {"image": image} if new.image_bytes != old.image_bytes else {}
-    try:
-        return with_top_values(read_text(file), values) if values else ""
-    except ValueError as error:
-        raise KEY_NOT_REWRITTEN.error(file=file, key=error) from None
+    edits = [Set((key,), value) for key, value in values.items()]
+    return edit(read_text(file), *edits, file=str(file)) if edits else ""

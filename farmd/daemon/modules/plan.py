@@ -16,13 +16,15 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed
+from farmd.config.edit import Set, edit
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
+from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import MIRROR_PORT
 from farmd.config.shared_paths import overlap
-from farmd.config.toml_text import tables, with_top_values
+from farmd.config.toml_text import tables
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
@@ -81,8 +83,10 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
             data["notes"].append(str(manual))
         data["loses"] = there.loses
         ids = await owner_ids(nodes, wanted.other, found.directories, [found.unit])
-        keys = {key: value for key, value in (("user_ids", ids.users), ("group_ids", ids.groups)) if value}
-        data["text"], data["notes"] = with_top_values(found.text, keys), [*data["notes"], *ids.notes]
+        keys = {"user_ids": ids.users, "group_ids": ids.groups}
+        edits = [Set((key,), value) for key, value in keys.items() if value]
+        data["text"] = edit(found.text, *edits, file=MODULE_FILE)
+        data["notes"] += ids.notes
     return data
 
 
@@ -91,7 +95,7 @@ async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: 
     if (unit := next(iter(tables(data["text"]).get("services", ())), None)) is None:
         return
     if own := [one for module in config.modules if unit in module.services for one in module.shared]:
-        data["text"] += sharing.render_shared(own)
+        data["text"] = sharing.with_shared(data["text"], own)
         return
     taken = [one.path for one in config.shared] + [
         d for one in config.modules if one.pair for d in one.pair.directories
@@ -105,7 +109,7 @@ async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: 
             f"{paths} can be shared once farmd is upgraded on {listed(old)}: add the module again then"
         )
         return
-    data["text"] += sharing.render_shared(shared)
+    data["text"] = sharing.with_shared(data["text"], shared)
     data["notes"].append(f"`farmctl sync` will copy {paths} from the node where you run it to the others")
 
 

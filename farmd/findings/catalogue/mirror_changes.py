@@ -121,8 +121,8 @@ BAD_MIRROR_CHANGE = refusal("bad-mirror-change", "{option}", "{cause}", "{remedy
 KEY_NOT_REWRITTEN = refusal(
     "key-not-rewritten",
     "{file}",
-    "farmd cannot rewrite its key {key}",
-    "Write it as `{key} = ...` above the first table, with `farmctl module edit`",
+    "farmd cannot rewrite its key {key} without changing others",
+    "Make this change in an editor, then run `farmctl apply`",
     raises=FarmError,
 )
 CHANGE_REPLACES_DATA = refusal(

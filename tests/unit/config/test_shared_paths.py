@@ -9,7 +9,7 @@ from farmd.base.errors import ConfigError
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.reader import parse
 from farmd.config.module.reader import parse_module
-from farmd.config.module.sharing import certbot_module, proposed, render_shared
+from farmd.config.module.sharing import certbot_module, proposed, with_shared
 from farmd.config.module.writer import render_module
 
 FARM = """
@@ -34,7 +34,7 @@ def farm(*paths, modules=()):
 
 
 def test_what_farmctl_proposes_is_read_back():
-    web = module(render_shared(proposed("nginx", "nginx")))
+    web = module(with_shared("", proposed("nginx", "nginx")))
     (certificates,) = module(certbot_module("certbot.timer", web.shared)).shared
 
     assert list(web.shared) == proposed("nginx", "nginx")

@@ -8,8 +8,9 @@ import pytest
 from farmd.base.errors import ConfigError
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
+from farmd.config.toml_text import tables
 from farmd.revisions import folder
-from farmd.revisions.files import FARM_KEY, StoredFile, shared
+from farmd.revisions.files import FARM_KEY, ClusterFiles, StoredFile, shared, with_own
 from tests.unit.config.samples import FARM, MODULE, SAVED, USERCONFIG
 
 KEY = KeyRing.new().render()
@@ -60,3 +61,30 @@ def test_a_broken_module_blocks_only_a_change_of_itself(tmp_path):
 
     with pytest.raises(ConfigError, match=f'^{tmp_path}/modules/a/module.toml:19:10: there is no file "gone"'):
         folder.review_changes(replace(broken, modules={}), broken, tmp_path / "farm.toml")
+
+
+@pytest.mark.parametrize("own", ['["node"]\nname = "a"\n', 'node.name = "a"\n', 'node = { name = "a" }\n'])
+def test_the_own_table_stays_here_however_it_is_spelt(own):
+    here = f"{own}[farm]\n"
+    assert shared(here) == shared(with_own("[farm]\n", here)) == "[farm]\n"
+    assert tables(with_own("[farm]\n", here)) == tables(here)
+
+
+def test_the_shared_text_has_the_bytes_that_earlier_releases_compute():
+    assert shared("[farm]\r\n\r\n# above\r\n[node]\r\na = 1\r\n# below\r\n\r\n[web]\r\n") == (
+        "[farm]\r\n\r\n# above\r\n\r\n[web]\n"
+    )
+
+
+def test_an_undo_has_the_bytes_that_earlier_releases_compute():
+    old = "[[member]]\r\nname = 'a' # a\r\nnumber = 0\r\n#addresses = ['::1']\r\naddresses = [\r\n'::1']\n"
+    now = ClusterFiles('[[member]]\nname = "b"\nnumber = 0\naddresses = ["::2"]\n', {})
+    assert now.undone_to(ClusterFiles(old, {})).farm_toml == (
+        """[[member]]\r\nname = 'b' # a\r\nnumber = 0\r\n#addresses = ["::2"]\r\naddresses = ["::2"]\n"""
+    )
+
+
+def test_an_undo_keeps_a_new_address_if_a_comment_has_a_bracket():
+    old = ClusterFiles('[[member]]\nname = "a"\naddresses = [ # [rack 1]\n"::1"]\n', {})
+    now = ClusterFiles('[[member]]\nname = "a"\naddresses = ["::2"]\n', {})
+    assert now.undone_to(old) == now

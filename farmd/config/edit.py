@@ -1,0 +1,304 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one editor of TOML text. Comments, layout and line ends stay. Pure.
+
+Each edit is made twice: in the text, and in the parsed values. The new text counts only if it parses to those values.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from farmd.base.errors import ConfigError
+from farmd.config.entries import EntryKind, TomlEntry, scan
+from farmd.config.positions import EntryPart, Path
+from farmd.config.toml_text import inline, key_text, tables
+from farmd.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
+
+_MARK = "\ufeff"
+_SPACE = " \t\r\n"
+
+
+@dataclass(frozen=True, slots=True)
+class Set:
+    """Gives `path` a value, whether it has one or not."""
+
+    path: Path
+    value: object
+
+
+@dataclass(frozen=True, slots=True)
+class Append:
+    """Adds a value to an array, which may be missing. A new `[[table]]` goes to the end of the file."""
+
+    path: Path
+    value: object
+    written: str = ""
+    """The `[[table]]` as another file has it, with its comments: see `section_text`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Remove:
+    """Removes a key, a table or an item of an array, if it is there. Later items move up."""
+
+    path: Path
+    as_comment: bool = False
+    """A key on a line of its own stays as a comment."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rename:
+    """Changes a string, or the key of a single value, and keeps its kind of quotes."""
+
+    path: Path
+    name: str
+    part: EntryPart
+
+
+TomlEdit = Set | Append | Remove | Rename
+
+
+def edit(text: str, *edits: TomlEdit, file: str = "farm.toml") -> str:
+    """Return `text` after the edits, which are made in order.
+
+    Raises ConfigError if `text` is not TOML, and FarmError about `file` if anything else would change.
+    """
+    if not edits:
+        return text
+    mark = _MARK if text.startswith(_MARK) else ""
+    body = text.removeprefix(mark).rstrip(_SPACE)
+    # The file ends as it did: a revision that ended otherwise would come back from the disk as somebody's edit.
+    ending = text[len(mark + body) :] if body else "\n"
+    newline = "\r\n" if text.partition("\n")[0].endswith("\r") else "\n"
+    meant = values_of(text)
+    for one in edits:
+        draft = _Draft(body + newline if body else "", newline)
+        _make(one, draft, meant)
+        body = draft.text.rstrip(_SPACE)
+        _check(body, meant, one.path, file)
+    return mark + body + ending
+
+
+def with_spellings(text: str, values: Mapping[Path, object]) -> str:
+    """Return `text` with these values in the place of its single values, in one pass. Raises as `edit` does.
+
+    Lines end in LF afterwards: the digests of revisions rest on that.
+    """
+    text = text.replace("\r\n", "\n")
+    meant = values_of(text)
+    for entry in reversed(scan(text)):
+        if entry.path in values and not isinstance(_value_at(meant, entry.path), dict | list):
+            _value_at(meant, entry.path[:-1])[entry.path[-1]] = values[entry.path]
+            text = text[: entry.value_start] + inline(values[entry.path]) + text[entry.end :]
+    _check(text, meant, next(iter(values), ()), "the file")
+    return text
+
+
+def values_of(text: str) -> dict[str, Any]:
+    """Parse a text that may begin with a byte order mark. Raises ConfigError."""
+    return tables(text.removeprefix(_MARK))
+
+
+def means(text: str, values: Mapping[str, Any]) -> bool:
+    """Return whether `text` is TOML with exactly these values."""
+    with suppress(ConfigError):
+        return _same(values_of(text), values)
+    return False
+
+
+def section_text(text: str, path: Path) -> str:
+    """Return the lines of the table `path` in the valid `text`; "" if it has no header."""
+    draft = _Draft(f"{text.removeprefix(_MARK)}\n", "\n")
+    return "".join(draft.text[draft.lines(one)] for one in draft.below(path) if one.kind is EntryKind.SECTION)
+
+
+def _check(text: str, meant: Mapping[str, Any], path: Path, file: str) -> None:
+    if not means(text, meant):
+        raise KEY_NOT_REWRITTEN.error(file=file, key=_dotted(path))
+
+
+def _make(one: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
+    """Make one edit, both in `draft` and in `meant`."""
+    path = one.path
+    old = _value_at(meant, path)
+    match one:
+        case Set():
+            draft.set(path, old, one.value)
+            _parent(meant, path)[path[-1]] = _copy(one.value)
+        case Append():
+            draft.append(path, one.value, one.written)
+            _parent(meant, path)[path[-1]] = [*(old or ()), _copy(one.value)]
+        case Rename():
+            draft.rename(path, one.name, one.part)
+            parent = _parent(meant, path)
+            if one.part is EntryPart.KEY:
+                parent[one.name] = parent.pop(path[-1])
+            else:
+                parent[path[-1]] = one.name
+        case Remove() if old is not None:
+            draft.remove(path, as_comment=one.as_comment)
+            del _parent(meant, path)[path[-1]]
+            # A table that only dotted keys made ends with the last of them, and so does an array of [[tables]].
+            while (path := path[:-1]) and not _value_at(meant, path) and not draft.below(path):
+                del _parent(meant, path)[path[-1]]
+
+
+def _value_at(values: Any, path: Path) -> Any:
+    """Return the value at `path`; None if there is none."""
+    try:
+        for step in path:
+            values = values[step]
+    except LookupError:
+        return None
+    return values
+
+
+def _parent(values: Any, path: Path) -> Any:
+    """Return the table or array that holds `path`. Missing tables are made."""
+    for step in path[:-1]:
+        values = values.setdefault(step, {}) if isinstance(step, str) else values[step]
+    return values
+
+
+def _copy(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: _copy(one) for key, one in value.items()}
+    return list(map(_copy, value)) if isinstance(value, list | tuple) else value
+
+
+def _same(one: object, other: object) -> bool:
+    # For `==`, true is 1, and nan is not nan.
+    return json.dumps(one, sort_keys=True, default=repr) == json.dumps(other, sort_keys=True, default=repr)
+
+
+def _dotted(path: Path) -> str:
+    return ".".join(key_text(step) for step in path if isinstance(step, str))
+
+
+def _section(header: str, values: Mapping[str, object]) -> str:
+    return f"{header}\n" + "".join(f"{key_text(key)} = {inline(value)}\n" for key, value in values.items())
+
+
+class _Draft:
+    """A text that is being edited. Its last line has a line end."""
+
+    def __init__(self, text: str, newline: str) -> None:
+        self.text = text
+        self._newline = newline
+
+    def below(self, path: Path) -> list[TomlEntry]:
+        """Return the entry at `path` and all entries in it."""
+        return [one for one in scan(self.text) if one.path[: len(path)] == path]
+
+    def lines(self, entry: TomlEntry) -> slice:
+        """Return the whole lines on which `entry` stands."""
+        return slice(self.text.rfind("\n", 0, entry.start) + 1, self.text.index("\n", entry.end) + 1)
+
+    def set(self, path: Path, old: object, new: object) -> None:
+        if _same(old, new):
+            return
+        if entry := self._value(path):
+            self._put(entry.value_start, entry.end, inline(new))
+            return
+        if isinstance(old, dict) and isinstance(new, dict):
+            for key, value in new.items():
+                self.set((*path, key), old.get(key), value)
+            for key in (key for key in old if key not in new):
+                self.remove((*path, key))
+        else:
+            self.remove(path)
+        if not self.below(path):
+            self._add_key(path, new)
+
+    def append(self, path: Path, value: object, written: str) -> None:
+        if array := self._value(path):
+            self._add_item(array, inline(value))
+        elif isinstance(value, dict) and len(path) == 1:
+            self._add_section(written or _section(f"[[{_dotted(path)}]]", value))
+        else:
+            self._add_key(path, [value])
+
+    def rename(self, path: Path, name: str, part: EntryPart) -> None:
+        if entry := self._value(path):
+            span = entry.keys[-1] if part is EntryPart.KEY else slice(entry.value_start, entry.end)
+            old = self.text[span]
+            quotes = old.removesuffix(old.lstrip("\"'"))
+            self._put(span.start, span.stop, f"{quotes}{name}{quotes}" if quotes else key_text(name))
+
+    def remove(self, path: Path, *, as_comment: bool = False) -> None:
+        outermost = [one for one in self.below(path) if len(one.holder) < len(path)]
+        for entry in reversed(outermost):
+            lines = self.lines(entry)
+            if entry.kind is EntryKind.ITEM:
+                self._remove_item(entry)
+            elif entry.kind is EntryKind.SECTION:
+                self.text = self.text[: lines.start] + self.text[lines.stop :].lstrip("\r\n")
+            else:
+                self._put(lines.start, lines.stop, re.sub(r"(?m)^(?=.)", "#", self.text[lines]) if as_comment else "")
+
+    def _add_section(self, section: str) -> None:
+        self._put(len(self.text), len(self.text), f"\n{section}" if self.text else section)
+
+    def _add_key(self, path: Path, value: object) -> None:
+        holders = [one for one in scan(self.text) if one.path == path[: len(one.path)]]
+        holder = max(holders, key=lambda one: len(one.path), default=None)
+        home = holder.path if holder else ()
+        pair = f"{_dotted(path[len(home) :])} = {inline(value)}"
+        if holder and holder.kind is not EntryKind.SECTION:
+            self._add_item(holder, pair)
+        elif len(path) > 1 and not self.below(path[:1]):
+            self._add_section(_section(f"[{_dotted(path[:-1])}]", {str(path[-1]): value}))
+        elif last := next(reversed(self._held(home)), holder):
+            self._add_line(last, pair)
+        else:
+            self._put(0, 0, f"{pair}\n")
+
+    def _add_line(self, after: TomlEntry, line: str) -> None:
+        end = self.lines(after).stop
+        self._put(end, end, f"{self._before(after)}{line}\n")
+
+    def _add_item(self, holder: TomlEntry, item: str) -> None:
+        last = next(reversed(self._held(holder.path)), None)
+        if last is None:
+            self._put(holder.value_start + 1, holder.value_start + 1, item)
+        elif not self._has_own_lines(last):
+            self._put(last.end, last.end, f", {item}")
+        elif last.comma:
+            self._add_line(last, f"{item},")
+        else:
+            self._add_line(last, item)
+            self._put(last.end, last.end, ",")
+
+    def _remove_item(self, entry: TomlEntry) -> None:
+        # The removal of the next item may have taken this one's comma.
+        *earlier, item = (one for one in self._held(entry.holder) if one.start <= entry.start)
+        if self._has_own_lines(item):
+            lines = self.lines(item)
+            self._put(lines.start, lines.stop, "")
+        elif item.comma:
+            between = self.text[item.end : item.comma].strip(" \t")
+            self.text = self.text[: item.start] + between + self.text[item.comma + 1 :].lstrip(" \t")
+        elif earlier and (comma := earlier[-1].comma):
+            self._put(comma, item.end, self.text[comma + 1 : item.start].rstrip(" \t"))
+        else:
+            self._put(item.start, item.end, "")
+
+    def _has_own_lines(self, item: TomlEntry) -> bool:
+        after = self.text[item.end : self.lines(item).stop].partition("#")[0].strip()
+        return not self._before(item).strip() and after == ("," if item.comma else "")
+
+    def _before(self, entry: TomlEntry) -> str:
+        return self.text[self.lines(entry).start : entry.start]
+
+    def _value(self, path: Path) -> TomlEntry | None:
+        return next((one for one in self.below(path) if one.path == path and one.kind is not EntryKind.SECTION), None)
+
+    def _held(self, holder: Path) -> list[TomlEntry]:
+        return [one for one in self.below(holder) if one.holder == holder and one.kind is not EntryKind.SECTION]
+
+    def _put(self, start: int, end: int, new: str) -> None:
+        self.text = self.text[:start] + re.sub(r"\r?\n", self._newline, new) + self.text[end:]
