@@ -7,10 +7,12 @@ person agrees.
 
 from __future__ import annotations
 
+import difflib
 import os
 import shlex
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from farmd.findings.finding import Finding
     from farmd.model.answers import ModuleData, PlanData
 
+_FILE = "module.toml"
 _PLAN_S = 30.0
 """The timeout for a plan. On a busy server, farmd needs long to find a service's data."""
 
@@ -53,7 +56,10 @@ class NewModule:
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
-    """Write the module beside `config`, put it in force, and wait for its start. It replaces one of the same name."""
+    """Write the module beside `config`, put it in force, and wait for its start.
+
+    Files replace a module of the same name. A ready module only adds to it.
+    """
     from farmd.config.module import store
     from farmd.config.module.folder import MODULES
     from farmd.config.module.source import is_source, name_of
@@ -61,7 +67,9 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     source, wanted, name = new.source, new.wanted, new.name or name_of(new.source)
     refuse_other_edits(cluster, config, name)
     folder = config.absolute().parent / MODULES / name
-    result, had_mirror = "replaced" if os.path.isdir(folder) else "added", has_mirror(folder)
+    had_mirror = has_mirror(folder)
+    replaces = os.path.isdir(folder) and is_source(source)
+    result = "replaced" if replaces else "up to date" if os.path.isdir(folder) else "added"
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_ready(cluster, config, source, name, wanted, operator)
@@ -84,7 +92,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
         if not had_mirror and has_mirror(folder):
             yield Progress("backup", _backup_remark(folder), kind="remark")
         operator.offer_module_ports(config, name)
-        yield from put_in_force(cluster, config, text, name, data_here=data_here)
+        yield from put_in_force(cluster, config, text, name, data_here=data_here, is_edit=replaces)
 
 
 def _backup_remark(folder: Path) -> str:
@@ -105,6 +113,7 @@ def _add_ready(
 ) -> Steps[None]:
     """Write the ready module `source` beside `config` as `name`. The person sees only a plan that passed the checks."""
     from farmd.config.module import store
+    from farmd.config.module.folder import MODULES
     from farmd.config.module.values import MIRROR_PORT
     from farmd.config.toml_text import tables
 
@@ -115,22 +124,60 @@ def _add_ready(
             raise
         operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
         plan = _plan(cluster, source.name, name, wanted)
-    with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
-        (Path(folder) / "module.toml").write_text(plan["text"])
-        with store.prepared(config, Path(folder), {}, name):
+    current = config.absolute().parent / MODULES / name
+    with _drafted(current, plan["text"], source) as draft:
+        with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.
         if is_managed(config) and wanted.other:
             # The servers' check needs the mirror's port.
             pair = tables(plan["text"])
             operator.offer_mirror_port(pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT))
             patient_client(cluster).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
-        yield from _propose(plan, wanted, operator)
-        store.add(config, Path(folder), {}, name)
+        if not current.is_dir():
+            yield from _propose(plan, wanted, operator)
+        elif difference := _difference(current, draft):
+            yield from _propose(plan | {"text": difference}, wanted, operator, f"Add this to module {name}")
+        else:
+            remark = f"there is nothing to add. To change or remove a setting, run `farmctl module edit {name}`"
+            yield Progress("plan", remark, kind="remark")
+            return
+    with _drafted(current, plan["text"], source) as draft:  # The module may have changed while the person read.
+        store.add(config, draft, {}, name)
+
+
+@contextmanager
+def _drafted(current: Path, plan: str, source: Path) -> Iterator[Path]:
+    """Yield a temporary folder with the planned module. It has all files and settings of the module in `current`."""
+    from farmd.config.module import store
+    from farmd.config.module.extend import extended
+    from farmd.config.safekit.package import is_package
+    from farmd.config.toml_text import read_text
+
+    if is_package(current):
+        raise MODULE_EXISTS.error(module=current.name)
+    if current.is_dir():
+        text = extended(read_text(current / _FILE), plan, current / _FILE)
+        with store.copied(current, {}, lambda _: None) as draft:
+            (draft / _FILE).write_bytes(text.encode())
+            yield draft
+    else:
+        with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
+            Path(folder, _FILE).write_bytes(plan.encode())
+            yield Path(folder)
+
+
+def _difference(current: Path, draft: Path) -> str:
+    """Return what changes in module.toml, as `diff -u` shows it; "" if nothing does."""
+    from farmd.config.toml_text import read_text
+
+    old, new = (read_text(folder / _FILE).splitlines() for folder in (current, draft))
+    return "\n".join(difflib.unified_diff(old, new, f"{_FILE} (old)", f"{_FILE} (new)", lineterm=""))
 
 
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
-    """Raise Refused if a module `name` exists with other VIPs than `vip`: replacing it would drop those VIPs."""
-    if lost := [other for one in modules if one["name"] == name for other in one["vips"] if other != vip]:
+    """Raise Refused if a module `name` exists and has only other VIPs than `vip`."""
+    lost = [other for one in modules if one["name"] == name for other in one["vips"]]
+    if lost and vip not in lost:
         raise MODULE_HAS_OTHER_VIPS.error(module=name, lost=lost, vip=vip)
 
 
@@ -149,7 +196,7 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> Pla
     return client.plan_module(name, wanted).data
 
 
-def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator) -> Steps[None]:
+def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
     """Show the plan. Returns only if the operator wants it."""
     loses = plan.get("loses", "")
     if loses and operator.yes:
@@ -161,5 +208,5 @@ def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator) -> Steps[
     for remark in remarks:
         yield Progress("plan", remark, kind="remark")
     if not operator.yes:
-        question = f"{loses}. Set aside the data on {wanted.other}" if loses else "Add this module"
+        question = f"{loses}. Set aside the data on {wanted.other}" if loses else ask
         operator.agree(f"{question}?", default=not wanted.other)

@@ -172,8 +172,10 @@ def add(
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
-    The new module replaces a module of the same name. The old files are kept: see `farmctl module undo`. A ready
-    module never replaces a module of mode mirror.
+    If the module exists, a ready module adds the ports that it lacks, with their checks, and shows the difference. Your
+    settings and files stay. A module of mode mirror, or for another application, is refused.
+
+    A folder or package replaces a module of the same name. The old files are kept: see `farmctl module undo`.
 
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """

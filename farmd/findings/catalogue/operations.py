@@ -55,7 +55,7 @@ KEYS_WOULD_MISS_NODES = refusal(
 MODULE_HAS_OTHER_VIPS = refusal(
     "module-exists",
     "module {module}",
-    "a module of this name exists already, and no node would serve {lost:,} any more",
+    "a module of this name exists already, for {lost:,}",
     "To add {vip} to it run `farmctl module edit {module}`; to start over, `farmctl module remove {module}` first",
 )
 MODULE_EXISTS = MODULE_HAS_OTHER_VIPS.variant(
