@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -68,7 +69,7 @@ def up(
     networks: Annotated[int, typer.Option("--networks", help="2 adds a second heartbeat network")] = 1,
     witness: Annotated[bool, typer.Option("--witness", help="Add a witness")] = False,
     console: Annotated[
-        bool, typer.Option("--console", help="Run farm-web on every node: for the console, and commands between nodes")
+        bool, typer.Option("--console", help="Run farm-web on every node, and print the console's addresses and login")
     ] = False,
     profile: ProfileOption = Profile.EXCLUSIVE,
     timing: Annotated[
@@ -121,10 +122,31 @@ def up(
         _install(lab, files)
         step = f"Work on a server: farmctl lab exec --name {name} node1 bash"
     else:
-        step = f"Ask a node: farmctl --socket {plan.home(plan.members[0]) / 'api.sock'} status --wait"
+        step = f"Ask a node: farmctl lab exec --name {name} node1 farmctl status --wait"
         if not console:
             note("farm-web does not run: for `apply`, `rekey` or `--node`, build the lab with --console")
-    _done(session, name, "up", f"lab {name} is up. {step}")
+    text = f"lab {name} is up. {step}"
+    if console:
+        _show_console(session, lab, text)
+    else:
+        _done(session, name, "up", text)
+
+
+def _show_console(session: Session, lab: Lab, text: str) -> None:
+    from farmd.lab import console
+
+    urls = console.publish(lab.plan)
+    data: dict[str, Any] = {"urls": urls}
+    lines = [text, *(f"Console of {node}: {url}" for node, url in urls.items())]
+    if lab.plan.servers:
+        lines.append("Each answers once its server is in a cluster. Make a login there with `farmctl user add`")
+    else:
+        note("waiting for the nodes")
+        password = console.make_login(lab)
+        data |= {"user": console.USER, "password": password}
+        lines.append(f"Sign in as {console.USER} with the password {password}")
+    lines.append("Your browser will warn of the certificate, which the lab has made itself")
+    session.emit("Lab", {"name": lab.plan.name, "change": "up", "console": data}, "\n".join(lines))
 
 
 def _package_files(packages: Sequence[str]) -> list[Path]:
@@ -176,9 +198,12 @@ def execute(
 ) -> None:
     """Run COMMAND on a host, with this terminal.
 
+    /etc/farmd, /run/farmd and /var/lib/farmd are that host's, and this machine's systemd is out of reach.
     Write options of farmctl before HOST. farmctl ends with the exit status of COMMAND.
     """
-    argv = _lab(name).command(host, command[command[0] == "--" :])
+    argv = _lab(name).command(host, command[command[0] == "--" :], own_files=True)
+    # A farmctl that was called by its path is found there, too.
+    os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), str(Path(sys.executable).parent)])
     os.execvp(argv[0], argv)
 
 

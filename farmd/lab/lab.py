@@ -33,7 +33,7 @@ from farmd.findings.catalogue.lab import (
     NO_SUCH_LAB,
 )
 from farmd.host.net import ethtool
-from farmd.lab import netns, network_managers, render, router
+from farmd.lab import isolation, netns, network_managers, render, router
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan, NetworkManager, Routing
@@ -135,11 +135,20 @@ class Lab:
         """Run a command on a host and wait for it; output is captured, the exit status is the caller's to judge."""
         return subprocess.run(self.command(host, argv), capture_output=True, text=True, check=False, timeout=timeout)
 
-    def command(self, host: str, argv: Sequence[str]) -> list[str]:
-        """The command line that runs `argv` on a host, for callers that start it themselves."""
-        if self.plan.servers and self.plan.host(host).is_member:
+    def command(self, host: str, argv: Sequence[str], *, own_files: bool = False) -> list[str]:
+        """The command line that runs `argv` on a host, for callers that start it themselves.
+
+        farmctl asks that host's farmd. With `own_files`, /etc/farmd, /run/farmd and /var/lib/farmd are the host's too,
+        but what the command mounts ends with it. A whole server always has its own files.
+        """
+        target = self.plan.host(host)
+        if self.plan.servers and target.is_member:
             return self.server(host).command(argv)
-        return netns.enter(self.plan.host(host).namespace, argv)
+        home = self.plan.home(target)
+        if own_files:
+            argv = isolation.with_own_files(self.plan.name, home, argv)
+        variables = [f"{name}={value}" for name, value in isolation.environment(home).items()]
+        return ["env", *variables, *netns.enter(target.namespace, argv)]
 
     def server(self, host: str) -> Server:
         """A member as a server that can be rebooted and powered off. Refused if this lab has none."""
@@ -353,7 +362,7 @@ class Lab:
         progress(f"farmd on {host.name}")
         home = self.plan.home(host)
         argv = [sys.executable, "-P", "-m", "farmd.daemon", "--config", str(home / "farm.toml")]
-        netns.start_detached(host.namespace, argv, log=home / "farmd.log")
+        netns.start_detached(host.namespace, argv, log=home / "farmd.log", environment=isolation.environment(home))
 
     def _start_balancer(self, host: Host) -> None:
         home = self.plan.home(host)
@@ -373,6 +382,7 @@ class Lab:
         for namespace in mine:
             forget(namespace)
             netns.delete_namespace(namespace)
+        isolation.remove_mount_points(self.plan.name)
         forget_mirrors(self.plan.directory)
         shutil.rmtree(self.plan.directory, ignore_errors=True)
         with contextlib.suppress(OSError):  # other labs live there too, and each has its folder before its pins

@@ -46,6 +46,7 @@ class ProcessRole(StrEnum):
     WEB = "web"
     NGINX = "nginx"
     HAPROXY = "haproxy"
+    RELAY = "relay"
     OTHER = "other"
 
 
@@ -141,6 +142,7 @@ def start_detached(
     log: Path,
     environment: Mapping[str, str] | None = None,
     folder: Path | None = None,
+    pass_fds: Sequence[int] = (),
 ) -> None:
     """Start a process in a namespace, in a session of its own, not our child. Its output is appended to `log`.
 
@@ -154,6 +156,7 @@ def start_detached(
             stderr=output,
             env=dict(os.environ) | dict(environment or {}),
             cwd=folder,
+            pass_fds=pass_fds,
             check=False,
         )
     if done.returncode != 0:
@@ -245,6 +248,8 @@ def _describe(pid: int) -> Process | None:
         part = ProcessRole.DAEMON
     elif "farmd.web" in text:
         part = ProcessRole.WEB
+    elif "farmd.lab.relay" in text:
+        part = ProcessRole.RELAY
     elif text[0].startswith("nginx") or text[0].endswith("/nginx"):
         part = ProcessRole.NGINX
     elif text[0].endswith("haproxy"):

@@ -51,7 +51,8 @@ class FakeLab:
         hosts = (HostStatus(node, True, running, ("eth0",)), HostStatus(client, True, (), ()))
         return LabStatus(self.plan, hosts, (("n1.0", "n2.0"),))
 
-    def command(self, host: str, argv: list[str]) -> list[str]:
+    def command(self, host: str, argv: list[str], *, own_files: bool) -> list[str]:
+        assert own_files
         return ["enter", host, *argv]
 
 
@@ -111,7 +112,7 @@ def test_up_makes_the_plan_that_was_asked_for(
     assert plans == [LabPlan(nodes=2, clients=1, networks=2, witness=True, profile=Profile.AVAILABLE, timing="fast")]
     output = capsys.readouterr()
     assert output.err.startswith("farmd on node1\nfarm-web does not run")
-    assert output.out.endswith("node1/api.sock status --wait\n")
+    assert output.out.endswith("lab exec --name lab node1 farmctl status --wait\n")
     assert run(["lab", "up", "--timing", "glacial"]) == 2
 
 
@@ -136,6 +137,7 @@ def test_exec_hands_everything_after_the_host_to_the_command(
     calls: list[tuple[Any, ...]], monkeypatch: pytest.MonkeyPatch, dashes: list[str]
 ) -> None:
     started = []
+    monkeypatch.setenv("PATH", os.defpath)
     monkeypatch.setattr(os, "execvp", lambda file, argv: started.append((file, argv)))
 
     assert run(["lab", "exec", "--name", "two", "n1", *dashes, "farmctl", "status", "--watch", "--json"]) == 0

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps a lab's commands away from the machine's own farmd and systemd.
+
+Hosts share the machine's files. So each command gets an environment that names its host's socket, and a person's
+command also gets mounts of its own, which put the host's folders where a real node has them.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import writing
+from farmd.base.places import DEFAULT_CONFIG, DEFAULT_SOCKET, DEFAULT_STATE_DIR
+
+_FOLDERS = {DEFAULT_CONFIG.parent: ".", DEFAULT_SOCKET.parent: ".", DEFAULT_STATE_DIR: "state"}
+"""For each folder of a real node, its place in a host's home."""
+_HIDDEN = (
+    "/run/systemd",
+    "/run/dbus",
+    "/etc/systemd/system",  # Without a systemd, `systemctl disable` edits this by itself.
+    "/run/log/journal",
+    "/var/log/journal",
+    "/sys/fs/bpf/farmd",
+)
+_MARK = ".lab-"
+"""With a lab's name, a file in each mount point that the machine has only for its labs."""
+
+
+def environment(home: Path) -> dict[str, str]:
+    """The variables with which farmctl asks the host's farmd, and systemctl finds nobody to ask."""
+    return {
+        "FARMD_LAB": home.parent.name,
+        "FARMCTL_SOCKET": str(home / DEFAULT_SOCKET.name),
+        "SYSTEMCTL_FORCE_BUS": "1",
+        "DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={home / 'no-bus'}",
+    }
+
+
+def with_own_files(lab: str, home: Path, argv: Sequence[str]) -> list[str]:
+    """The command line that runs `argv` with a host's folders in the places of farmd's. Makes the mount points."""
+    mounts = []
+    for place, own in _FOLDERS.items():
+        with writing(place, "Run as root"):
+            (home / own).mkdir(exist_ok=True)  # A client has none so far.
+            _make_mount_point(lab, place)
+        mounts.append(["--rbind", str(home / own), str(place)])
+    mounts += [["-t", "tmpfs", "-o", "ro", "none", place] for place in _HIDDEN if Path(place).is_dir()]
+    script = [shlex.join(["mount", "--no-mtab", *words]) for words in mounts]
+    script.append('cd "$PWD" 2>/dev/null || cd /')  # The caller may stand in a folder that is covered now.
+    script.append('exec "$@"')
+    return ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", "\n".join(script), home.name, *argv]
+
+
+def _make_mount_point(lab: str, place: Path) -> None:
+    if not place.exists() or any(place.glob(f"{_MARK}*")):
+        place.mkdir(exist_ok=True)
+        (place / f"{_MARK}{lab}").touch()
+
+
+def remove_mount_points(lab: str) -> None:
+    """Remove the folders that were made for this lab, unless another lab or anything else is in them."""
+    for place in _FOLDERS:
+        with suppress(OSError):
+            (place / f"{_MARK}{lab}").unlink()
+            place.rmdir()
