@@ -40,7 +40,8 @@ _OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook"
 _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
 _TOKEN = re.compile(r"[A-Za-z0-9_-]+")
 _AGENT_S, _TOKEN_S = 60.0, 86400
-_TIMERS = ("certbot.timer", "certbot-renew.timer")
+_TIMERS = ("snap.certbot.renew.timer", "certbot.timer", "certbot-renew.timer")
+"""Of the snap, of Debian and of the RHEL family. The snap comes first: a package that it replaced may leave a timer."""
 _UNITS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 
 
@@ -111,7 +112,7 @@ def _add_module(session: Session, yes: bool) -> None:
         return
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
     if not installed:
-        raise CERTBOT_TIMER_MISSING.error(timer=_TIMERS[0])
+        raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
     say(text := certbot_module(installed[0], config.shared))
     if "reload_command" not in tables(text)["shared"][0]:
         note("farmctl: no shared path has a reload_command. Add one with `farmctl module edit certbot`")

@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl certbot` finds certbot's timer. tests/servers/test_sync.py runs certbot itself."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from farmd.cli import certbot
+
+
+@pytest.mark.parametrize("timer", ["certbot.timer", "certbot-renew.timer", "snap.certbot.renew.timer"])
+def test_the_module_runs_the_timer_that_is_installed(timer, tmp_path, monkeypatch, capsys) -> None:
+    (tmp_path / timer).touch()
+    monkeypatch.setattr(certbot, "_UNITS", (tmp_path,))
+    monkeypatch.setattr("farmd.config.farm.reader.load", lambda _: Mock(shared=()))
+    certbot._add_module(Mock(), yes=True)
+    assert f'services = ["{timer}"]' in capsys.readouterr().out
