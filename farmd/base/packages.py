@@ -12,6 +12,13 @@ _REINSTALL = {"debian": "apt-get install --reinstall", "fedora": "dnf reinstall"
 _NAMES = {
     "bcc": {"debian": "python3-bpfcc libbpfcc", "fedora": "python3-bcc bcc"},
     "libbpf and xxHash": {"debian": "libbpf1 libxxhash0", "fedora": "libbpf xxhash-libs"},
+    "resource-agents": {"ubuntu": "resource-agents-base resource-agents-extra"},
+    "resource-agents for clouds": {
+        "ubuntu": "resource-agents-base resource-agents-extra",
+        "debian": "resource-agents",
+        "rhel": "resource-agents resource-agents-cloud",
+        "fedora": "resource-agents",
+    },
     "kernel headers": {
         "ubuntu": "linux-headers-{release}",
         "debian": "linux-headers-{machine}",

@@ -130,8 +130,10 @@ def agent_mistakes(module: ModuleConfig, warn: Callable[[Finding], None]) -> Ite
         if not os.path.isfile(path):
             known = [one.name for one in path.parent.glob("[!.]*")]
             step = "Install it on every node of the module"
-            if agent.agent.startswith("heartbeat:") and not known:
-                step = f"{install_advice('resource-agents')} on every node of the module"
+            if agent.agent.startswith("heartbeat:"):  # Some distributions split them, so others may be there.
+                is_for_cloud = path.name.startswith(("aws", "azure-", "gcp-"))
+                package = "resource-agents for clouds" if is_for_cloud else "resource-agents"
+                step = f"{install_advice(package)} on every node of the module"
             cause = f"there is no agent {agent.agent if agent.agent.startswith('bin/') else path} on this server"
             yield Mistake(("ocf", i, "agent"), cause, suggestion(path.name, known, f"{step}."))
             continue

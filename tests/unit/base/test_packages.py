@@ -22,3 +22,16 @@ def test_the_command_and_the_name_are_those_of_the_distribution(about, advice, m
     monkeypatch.setattr(platform, "release", lambda: "6.8.0-1")
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     assert install_advice("kernel headers") == advice
+
+
+@pytest.mark.parametrize(
+    ("about", "packages"),
+    [
+        ({"ID": "debian"}, "resource-agents"),
+        ({"ID": "ubuntu", "ID_LIKE": "debian"}, "resource-agents-base resource-agents-extra"),
+        ({"ID": "rocky", "ID_LIKE": "rhel centos fedora"}, "resource-agents resource-agents-cloud"),
+    ],
+)
+def test_a_distribution_that_splits_its_agents_is_asked_for_each_part(about, packages, monkeypatch) -> None:
+    monkeypatch.setattr(platform, "freedesktop_os_release", lambda: about)
+    assert install_advice("resource-agents for clouds").endswith(f" install {packages}`")
