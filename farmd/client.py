@@ -317,10 +317,17 @@ class Client:
         """Give a mirror a command."""
         return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
 
-    def firewall(self, ports: Sequence[str], *, peer: str = "", opens: bool = False) -> Answer[Any]:
-        """Which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens`: open them."""
+    def firewall(
+        self, ports: Sequence[str], *, peer: str = "", opens: bool = False, vips: Sequence[str] = ()
+    ) -> Answer[Any]:
+        """Which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens`: open them.
+
+        `vips` has the VIP of each port, which tells the node by which interface the clients come.
+        """
         body = {"ports": list(ports), "peer": peer, "open": opens}
-        return self._call("POST", "/v1/firewall", "Firewall", body, extra_s=80.0)
+        # Not in the body, where an earlier release refuses what it does not know.
+        query = f"?{urlencode({'vips': ','.join(vips)})}" if vips else ""
+        return self._call("POST", f"/v1/firewall{query}", "Firewall", body, extra_s=80.0)
 
     def _change(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
         return self._call("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)

@@ -49,9 +49,9 @@ def closed(lab: Lab, node: str) -> list[str]:
     return data["closed"]
 
 
-def passes(lab: Lab, node: str, port: int, source: str = "client1") -> bool:
+def passes(lab: Lab, node: str, port: int, source: str = "client1", card: int = 0) -> bool:
     """Whether a connection gets through the firewall of `node`, even if nothing listens."""
-    address = sh(lab, node, "hostname -I").split()[0]
+    address = str(lab.plan.host(node).links[card].addresses[0].ip)
     with in_namespace(lab.plan.host(source).namespace, socket.socket) as caller:
         caller.settimeout(2)
         try:
@@ -62,7 +62,7 @@ def passes(lab: Lab, node: str, port: int, source: str = "client1") -> bool:
 
 
 def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(3, debian=(13,), packages=("firewalld", "ufw"))
+    lab = make_servers(3, networks=2, debian=(13,), packages=("firewalld", "ufw"))
     install_on_all(lab, package)
     for node, (name, start, _) in FIREWALLS.items():
         sh(lab, node, f"{'' if name == 'firewalld' else 'systemctl disable --now firewalld'}\n{start}\n{_NOTES}")
@@ -91,6 +91,7 @@ def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeSe
         sh(lab, node, reload)
         assert closed(lab, node) == []
         assert [passes(lab, node, port) for port in (80, 8090, 7800, 81)] == [True, node != "node1", False, False]
+        assert not passes(lab, node, 80, "node2" if node == "node1" else "node1", card=1), "no client comes by eth1"
     assert passes(lab, "node3", 7800, "node2")
     deadline = time.monotonic() + 90
     while problems := json.loads(sh(lab, "node2", "farmctl status --json 2>/dev/null || true"))["data"]["problems"]:

@@ -46,7 +46,8 @@ def firewall(
     """Show or open the ports that this server's firewall closes.
 
     farmd knows firewalld, ufw and plain nftables. It opens the ports of services for everybody, the cluster's own ports
-    for this server's network, and a mirror's port for its other node. It closes nothing. Needs root, but no farmd.
+    for this server's network, and a mirror's port for its other node. Each is opened only on the interface by which
+    its traffic comes. It closes nothing. Needs root, but no farmd.
     """
     from farmd.config.farm import reader
     from farmd.config.farm.values import MEMBERSHIP_PORT
@@ -109,7 +110,8 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
         ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in rules]
-        offer({node: _examine_on(session, node, ports, "") for node in nodes if ports}, yes=yes)
+        vips = [str(one.vip) for one in rules]
+        offer({node: _examine_on(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
 
 
 def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: bool) -> None:
@@ -118,13 +120,12 @@ def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: 
     offer({node: _examine_on(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
 
 
-def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str) -> Examine:
+def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
     def examine(opens: bool) -> FirewallData:
         # Nodes of a hand-made cluster take no commands from the network.
         is_here = session.client().status().node == node
-        data: FirewallData = (
-            replace(session, node=None if is_here else node).client().firewall(ports, peer=peer, opens=opens).data
-        )
+        client = replace(session, node=None if is_here else node).client()
+        data: FirewallData = client.firewall(ports, peer=peer, opens=opens, vips=vips).data
         return data
 
     return examine

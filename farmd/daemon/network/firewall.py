@@ -20,6 +20,8 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
+from itertools import zip_longest
 from typing import Any
 
 from starlette.requests import Request
@@ -129,7 +131,8 @@ class FirewallMonitor(Controller):
 
     async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
         """Which of the ports this server's firewall closes to clients, or to `peer`. With `open`, open those."""
-        openings = _openings(self._config, body.ports, body.peer)
+        vips = request.query_params.get("vips", "").split(",")
+        openings = await asyncio.to_thread(_openings, self._config, body.ports, body.peer, vips)
         data = await control.ask(openings, opens=body.open)
         if data["opened"]:
             text = f"{request.state.caller.name} opened in {data['firewall']}: {', '.join(data['closed'])}"
@@ -260,15 +263,20 @@ def _finding(found: _ClosedPort) -> Finding:
     return (PORT_REJECTS if found.get("rejects") else PORT_CLOSED)(server=found["node"], port=port)
 
 
-def _openings(config: FarmConfig, ports: Sequence[object], peer: str) -> list[Opening]:
+def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str]) -> list[Opening]:
     """For the `ports` of a request, such as `80/tcp` or `8000-8010/udp6`. Raises BadRequest."""
     found = []
-    for text in ports:
+    for text, vip in zip_longest(ports, vips[: len(ports)]):
         match = _PORTS.fullmatch(str(text))
         if match is None or not (numbers := port_range(match[1])) or not 0 < numbers[0] <= numbers[-1] < 65536:
             raise NOT_A_PORT_RANGE.error(port=repr(text))
         version = 6 if match[3] else 4
-        found += (
-            needs.for_peer(config, peer, numbers[0]) if peer else needs.for_clients(config, match[2], numbers, version)
-        )
+        try:
+            address = ip_address(vip) if vip else None
+        except ValueError as error:
+            raise NOT_A_PORT_RANGE.error(port=f"{text!r} at {vip!r}") from error
+        if peer:
+            found += needs.for_peer(config, peer, numbers[0])
+        else:
+            found += needs.for_clients(config, match[2], numbers, version, address)
     return found

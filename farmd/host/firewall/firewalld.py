@@ -1,29 +1,35 @@
 # SPDX-License-Identifier: Apache-2.0
-"""firewalld, by firewall-cmd(1). A rule goes into the zone that judges its packets."""
+"""firewalld, by firewall-cmd(1). A rule goes into the zone that judges its packets.
+
+A zone's rules cannot name an interface. So where interfaces share a zone, a rule for everybody names its destination.
+"""
 
 from __future__ import annotations
 
 import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 
+from farmd.host.firewall import cards
 from farmd.host.firewall.openings import (
     ALL_PORTS,
     Allowed,
     Network,
     Opening,
+    is_settled,
     is_within,
+    names_interface,
     network_of,
     port_range,
     run,
     succeeds,
-    unsettled,
 )
 
 _PROGRAM = "firewall-cmd"
 _RICH_SOURCE = re.compile(r'\bsource address="([^"]+)"')
+_RICH_DESTINATION = re.compile(r'\bdestination address="([^"]+)"')
 _RICH_PORT = re.compile(r'(?<![-\w])port port="([^"]+)" protocol="(\w+)"')
 _RICH_SERVICE = re.compile(r'\bservice name="([^"]+)"')
 _RICH_OTHER = re.compile(r"(?i)\b(not|protocol value|source-port|icmp-type)\b")
@@ -56,13 +62,18 @@ def parse(text: str) -> dict[str, Zone]:
     return zones
 
 
-def allowed(zone: Zone, ports_of: Callable[[str], Sequence[str]]) -> Iterator[Allowed]:
-    """What a zone accepts. `ports_of` gives a service's ports, such as `80/tcp`."""
+def allowed(
+    zone: Zone, ports_of: Callable[[str], Sequence[str]], destinations: Sequence[Network] = ()
+) -> Iterator[Allowed]:
+    """What a zone accepts at any of `destinations`. `ports_of` gives a service's ports, such as `80/tcp`."""
     if zone["target"] == ["ACCEPT"]:
         yield Allowed()
     yield from _ports([*zone["ports"], *(port for name in zone["services"] for port in ports_of(name))], None)
     for rule in zone.rich_rules:
         if "accept" not in rule.split() or _RICH_OTHER.search(rule):
+            continue
+        only_at = network_of(found[1]) if (found := _RICH_DESTINATION.search(rule)) else None
+        if only_at and not any(is_within(one, only_at) or is_within(only_at, one) for one in destinations):
             continue
         source = network_of(found[1]) if (found := _RICH_SOURCE.search(rule)) else None
         if found := _RICH_PORT.search(rule):
@@ -84,7 +95,10 @@ def zone_for(opening: Opening, zones: dict[str, Zone], default: str) -> str:
     for name, zone in zones.items():
         if any(source and is_within(opening.network, source) for source in map(network_of, zone["sources"])):
             return name
-    return next((name for name, zone in zones.items() if opening.interface in zone["interfaces"]), default)
+    for name, zone in zones.items():
+        if any(names_interface(one, opening.interface) for one in zone["interfaces"]):
+            return name
+    return default
 
 
 class Firewalld:
@@ -95,6 +109,7 @@ class Firewalld:
     def __init__(self) -> None:
         self._default = run([_PROGRAM, "--get-default-zone"]).strip()
         self._zones = parse(run([_PROGRAM, "--list-all-zones"]))
+        self._networks = cards.networks()
         self._ports_of = cache(lambda name: parse(run([_PROGRAM, f"--info-service={name}"]))[name]["ports"])
 
     @staticmethod
@@ -105,27 +120,41 @@ class Firewalld:
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
         """A rule counts only if it is both in force and permanent."""
         permanent = parse(run([_PROGRAM, "--permanent", "--list-all-zones"]))
-        return [
-            one
-            for one in openings
-            if any(
-                unsettled([one], list(allowed(zones.get(self._zone(one), Zone()), self._ports_of)))
-                for zones in (self._zones, permanent)
-            )
-        ]
+        return [one for one in openings if not (self._has(one, self._zones) and self._has(one, permanent))]
+
+    def _has(self, opening: Opening, zones: dict[str, Zone]) -> bool:
+        vip = network_of(opening.vip)
+        destinations = [vip] if vip else self._destinations(opening)
+        return is_settled(opening, allowed(zones.get(self._zone(opening), Zone()), self._ports_of, destinations))
+
+    def _destinations(self, opening: Opening) -> list[Network]:
+        """The VIP, and the networks of the interface: balancers and other nodes ask at the server's own address."""
+        found = [one for one in self._networks.get(opening.interface, ()) if one.version == opening.network.version]
+        if (vip := network_of(opening.vip)) and not any(is_within(vip, one) for one in found):
+            found.append(vip)
+        return found
+
+    def _shares_zone(self, opening: Opening) -> bool:
+        others = (replace(opening, interface=name) for name in self._networks if name != opening.interface)
+        return self._zone(opening) in map(self._zone, others)
+
+    def _rules(self, opening: Opening) -> list[str]:
+        if not opening.is_public:
+            limits = [f'source address="{opening.source}"']
+        elif self._shares_zone(opening):
+            limits = [f'destination address="{one}"' for one in self._destinations(opening)]
+        else:
+            return [f"--add-port={opening.ports()}/{opening.protocol}"]
+        port = f'port port="{opening.ports()}" protocol="{opening.protocol}"'
+        return [f'--add-rich-rule=rule family="ipv{opening.network.version}" {limit} {port} accept' for limit in limits]
 
     def _zone(self, opening: Opening) -> str:
         return zone_for(opening, self._zones, self._default)
 
     def commands(self, opening: Opening) -> list[list[str]]:
         """Once for now and once for good: `--reload` would drop what others have added for now."""
-        rule = f"--add-port={opening.ports()}/{opening.protocol}"
-        if not opening.is_public:
-            rule = (
-                f'--add-rich-rule=rule family="ipv{opening.network.version}" source address="{opening.source}" '
-                f'port port="{opening.ports()}" protocol="{opening.protocol}" accept'
-            )
-        return [[_PROGRAM, *when, f"--zone={self._zone(opening)}", rule] for when in ((), ("--permanent",))]
+        zone = f"--zone={self._zone(opening)}"
+        return [[_PROGRAM, *when, zone, rule] for rule in self._rules(opening) for when in ((), ("--permanent",))]
 
     def open(self, openings: Sequence[Opening]) -> str:
         """One call adds all rules of a kind to a zone, because each call takes a second."""

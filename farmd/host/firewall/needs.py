@@ -13,6 +13,7 @@ from ipaddress import ip_network
 from farmd.config.farm.values import API_PORT, FarmConfig
 from farmd.config.module.pair import REGISTER_PORT
 from farmd.config.shared_paths import SYNC_PORT
+from farmd.host.firewall import cards
 from farmd.host.firewall.openings import ANYONE, Network, Opening, is_within
 from farmd.host.net import addresses
 from farmd.model.nodes import Role
@@ -30,7 +31,7 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
     if config.me.role is Role.NODE:
         elsewhere = {one.name for one in config.modules if one.pair and config.me.name not in one.pair.nodes}
         for rule in (one for one in config.service_rules if config.groups[one.group].name not in elsewhere):
-            found += for_clients(config, rule.protocol, rule.ports, rule.vip.version)
+            found += for_clients(config, rule.protocol, rule.ports, rule.vip.version, rule.vip)
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:
             found += [one for peer in module.pair.nodes for one in for_peer(config, peer, module.pair.port)]
@@ -42,17 +43,29 @@ def to_join(own: Address, sources: Sequence[Network], heartbeat_port: int) -> li
     return list(_for_networks(own, sources, [("udp", heartbeat_port, "heartbeats"), *_tcp_ports(None)]))
 
 
-def for_clients(config: FarmConfig, protocol: str, ports: range, version: int) -> list[Opening]:
-    """A service's ports, on each interface that clients come by."""
-    names = config.interfaces or (addresses.interface_of(config.me.addresses[0]),)
-    return [Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients") for name in names]
+def for_clients(
+    config: FarmConfig, protocol: str, ports: range, version: int, vip: Address | None = None
+) -> list[Opening]:
+    """A service's ports, on each interface that its clients come by. Raises KernelError."""
+    names = cards.of_clients(config, vip)
+    found = [
+        Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients", str(vip or "")) for name in names
+    ]
+    if config.filters and protocol == "tcp" and len(ports) == 1:
+        # Nodes try such a port at each other's first address, and refuse a switchover if it is silent.
+        checks = (one for node in config.nodes for one in for_peer(config, node.name, ports[0], "port checks"))
+        found += [one for one in checks if one.interface not in names]
+    return found
 
 
-def for_peer(config: FarmConfig, peer: str, port: int) -> list[Opening]:
-    """A mirror's port. Empty if `peer` is this server, or no member."""
-    interface = addresses.interface_of(config.me.addresses[0])
-    others = (one.addresses[0] for one in config.members if one.name == peer and one != config.me)
-    return [Opening("tcp", port, port, str(ip_network(other)), interface, "replication") for other in others]
+def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "replication") -> list[Opening]:
+    """A TCP port for one member. Empty if `peer` is this server, or no member."""
+    others = (ip_network(one.addresses[0]) for one in config.members if one.name == peer and one != config.me)
+    return [
+        Opening("tcp", port, port, str(other), name, purpose)
+        for other in others
+        for name in cards.of_source(other, config.me.addresses[0])
+    ]
 
 
 def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
@@ -69,6 +82,6 @@ def _for_networks(own: Address, others: Iterable[Network], ports: Sequence[tuple
     sources: list[Network] = [one.network for one, _ in addresses.with_networks() if one.ip == own][:1]
     for other in others:
         sources += [] if any(is_within(other, known) for known in sources) else [other]
-    interface = addresses.interface_of(own)
     for source in sources:
-        yield from (Opening(protocol, port, port, str(source), interface, purpose) for protocol, port, purpose in ports)
+        for name in cards.of_source(source, own):
+            yield from (Opening(protocol, port, port, str(source), name, purpose) for protocol, port, purpose in ports)

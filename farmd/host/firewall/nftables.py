@@ -12,6 +12,7 @@ import re
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from stat import S_IMODE
 from typing import Any
@@ -25,10 +26,11 @@ from farmd.host.firewall.openings import (
     Allowed,
     Network,
     Opening,
+    is_settled,
+    names_interface,
     network_of,
     run,
     succeeds,
-    unsettled,
 )
 
 RULES = Path("/etc/nftables-farmd.nft")
@@ -36,12 +38,13 @@ _INCLUDE = 'include "/etc/nftables-farmd*.nft"'
 """With a wildcard it is no error if somebody deletes the file."""
 _HEAD = "# Ports that farmd needs: `farmctl firewall` adds them here. You may edit this file.\n"
 _VERSIONS = {"inet": (4, 6), "ip": (4,), "ip6": (6,)}
+_CARD = ({"meta": {"key": "iif"}}, {"meta": {"key": "iifname"}})
 _Statements = Sequence[Mapping[str, Any]]
 
 
 @dataclass(frozen=True, slots=True)
 class InputChain:
-    """A chain of the input hook that drops what it has no rule for."""
+    """A chain of the input hook that drops what it has no rule for, as the packets of one interface meet it."""
 
     family: str
     table: str
@@ -52,12 +55,13 @@ class InputChain:
 
     def lacks(self, opening: Opening) -> bool:
         """Whether it sees the packets of `opening`, and has no rule for them."""
-        return opening.network.version in _VERSIONS[self.family] and bool(unsettled([opening], self.allowed))
+        return opening.network.version in _VERSIONS[self.family] and not is_settled(opening, self.allowed)
 
     def rule(self, opening: Opening) -> str:
         """The command for nft."""
         source = f"ip{'6' * (opening.network.version == 6)} saddr {opening.source}"
-        match = f"{source} {opening.protocol} dport {opening.ports()}"
+        card = f'iifname "{opening.interface}" ' if opening.interface else ""
+        match = f"{card}{source} {opening.protocol} dport {opening.ports()}"
         verb = "insert" if self.has_last_word else "add"
         return f'{verb} rule {self.family} {self.table} {self.name} {match} accept comment "farmd"'
 
@@ -68,14 +72,17 @@ class Ruleset:
     def __init__(self, text: str) -> None:
         self._objects = [(kind, one) for each in json.loads(text)["nftables"] for kind, one in each.items()]
 
-    def input_chains(self) -> list[InputChain]:
-        """Those of iptables, which are called INPUT, are left out: it cannot read rules that nft has added."""
+    def input_chains(self, interface: str | None = None) -> list[InputChain]:
+        """The chains that drop by default on `interface`, or without one, on any.
+
+        Those of iptables, which are called INPUT, are left out: it cannot read rules that nft has added.
+        """
         found = []
         for chain in self._all("chain", hook="input", type="filter"):
             table = {"family": chain["family"], "table": chain["table"]}
             if chain["family"] not in _VERSIONS or (chain["name"] == "INPUT" and chain["family"] != "inet"):
                 continue
-            rules = list(self._rules(table, chain["name"]))
+            rules = [one for one in self._rules(table, chain["name"]) if self._sees(table, one, interface)]
             has_last_word = any(_has(rule, "drop", "reject") and _is_general(rule) for rule in rules)
             if has_last_word or chain.get("policy") == "drop":
                 allowed = tuple(one for rule in rules if _has(rule, "accept") for one in self._allowed(table, rule))
@@ -87,14 +94,37 @@ class Ruleset:
 
     def _rules(self, table: Mapping[str, str], chain: str) -> Iterator[_Statements]:
         """The rules of a chain. Those of a chain that it jumps to begin with the conditions of the jump."""
-        for rule in (one["expr"] for one in self._all("rule", **table, chain=chain)):
+        written = self._all("rule", **table, chain=chain)
+        for rule in (one for each in written for one in self._by_card(table, each["expr"])):
             yield rule
             for jump in (one[verb] for one in rule for verb in ("jump", "goto") if verb in one):
                 yield from ([*rule, *below] for below in self._rules(table, jump["target"]))
 
+    def _by_card(self, table: Mapping[str, str], rule: _Statements) -> Iterator[_Statements]:
+        """The rule itself, or one rule for each entry of its `iifname vmap`."""
+        verdicts = rule[-1].get("vmap") if rule else None
+        if verdicts is None or verdicts["key"] not in _CARD:
+            yield rule
+            return
+        for name, verdict in self._elements(table, verdicts["data"]):
+            yield [*rule[:-1], {"match": {"op": "==", "left": verdicts["key"], "right": name}}, verdict]
+
+    def _sees(self, table: Mapping[str, str], rule: _Statements, interface: str | None) -> bool:
+        """Whether a rule counts for the packets of `interface`."""
+        if interface is None:
+            return True
+        for match in (one for one in _matches(rule) if one["left"] in _CARD):
+            is_named = any(names_interface(str(one), interface) for one in self._elements(table, match["right"]))
+            if is_named == (match["op"] == "!="):
+                return False
+        return True
+
     def _allowed(self, table: Mapping[str, str], rule: _Statements) -> Iterator[Allowed]:
         protocol, ports, sources = "", list[range](), list[Network | None]()
-        for match in _matches(rule):
+        conditions = [one for one in _matches(rule) if one["left"] not in _CARD]
+        if _matches(rule) and not conditions and not _has(rule, "limit", "xt"):
+            yield Allowed()  # The whole interface is trusted.
+        for match in conditions:
             left = match["left"].get("payload", {}) if match["op"] in ("==", "in") else {}
             if left.get("field") == "dport":
                 protocol = "" if left["protocol"] == "th" else left["protocol"]
@@ -102,17 +132,14 @@ class Ruleset:
             elif left.get("field") == "saddr" and left["protocol"] in ("ip", "ip6"):
                 sources = [one for one in map(_network, self._elements(table, match["right"])) if one is not None]
                 sources = sources or [network_of(ANYONE[6 if left["protocol"] == "ip6" else 4])]
-            elif match["right"] == "lo":
-                return
-        if ports or (sources and len(_matches(rule)) == 1):
+        if ports or (sources and len(conditions) == 1):
             yield from (Allowed(protocol, one, source) for one in ports or [ALL_PORTS] for source in sources or [None])
 
     def _elements(self, table: Mapping[str, str], value: Any) -> list[Any]:
         """The single values in the right side of a match."""
         if isinstance(value, str) and value.startswith("@"):
-            value = {
-                "set": [one for named in self._all("set", **table, name=value[1:]) for one in named.get("elem", ())]
-            }
+            named = [one for kind in ("set", "map") for one in self._all(kind, **table, name=value[1:])]
+            value = {"set": [one for each in named for one in each.get("elem", ())]}
         values = value["set"] if isinstance(value, dict) and "set" in value else [value]
         return [one["elem"]["val"] if isinstance(one, dict) and "elem" in one else one for one in values]
 
@@ -156,20 +183,20 @@ class Nftables:
     name = "nftables"
 
     def __init__(self) -> None:
-        self._chains = Ruleset(run(["nft", "--json", "list", "ruleset"])).input_chains() if shutil.which("nft") else []
+        text = run(["nft", "--json", "list", "ruleset"]) if shutil.which("nft") else '{"nftables": []}'
+        self._chains = cache(Ruleset(text).input_chains)
 
     def runs(self) -> bool:
         """Whether a chain drops by default."""
-        return bool(self._chains)
+        return bool(self._chains())
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
         """By the rules in force."""
-        return [one for one in openings if any(chain.lacks(one) for chain in self._chains)]
+        return [one for one in openings if self._rules([one])]
 
     def _rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
-        return list(
-            dict.fromkeys((chain, chain.rule(one)) for one in openings for chain in self._chains if chain.lacks(one))
-        )
+        lacking = ((chain, one) for one in openings for chain in self._chains(one.interface) if chain.lacks(one))
+        return list(dict.fromkeys((chain, chain.rule(one)) for chain, one in lacking))
 
     def commands(self, opening: Opening) -> list[list[str]]:
         """One for each chain."""

@@ -31,6 +31,8 @@ class Opening:
     source: str
     interface: str
     purpose: str
+    vip: str = ""
+    """The address that clients ask for, if it is known."""
 
     @property
     def network(self) -> Network:
@@ -48,7 +50,8 @@ class Opening:
 
     def __str__(self) -> str:
         source = f"any IPv{self.network.version} address" if self.is_public else self.source
-        return f"{self.protocol.upper()} {self.ports()} from {source} ({self.purpose})"
+        card = f" on {self.interface}" if self.interface else ""
+        return f"{self.protocol.upper()} {self.ports()} from {source}{card} ({self.purpose})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,9 +91,14 @@ class Firewall(Protocol):
         """Open them now and after each boot. Returns what a person must know besides, or ""."""
 
 
-def unsettled(openings: Iterable[Opening], rules: Sequence[Allowed]) -> list[Opening]:
-    """The openings that none of the rules settles."""
-    return [one for one in openings if not any(rule.settles(one) for rule in rules)]
+def is_settled(opening: Opening, rules: Iterable[Allowed]) -> bool:
+    """Whether one of the rules for its interface settles an opening."""
+    return any(rule.settles(opening) for rule in rules)
+
+
+def names_interface(pattern: str, interface: str) -> bool:
+    """Whether a name in a rule means `interface`. At its end, `+` or nft's `*` stands for any rest."""
+    return interface.startswith(pattern[:-1]) if pattern.endswith(("+", "*")) else interface == pattern
 
 
 def is_within(inner: Network, outer: Network) -> bool:

@@ -7,23 +7,37 @@ import re
 import shutil
 from collections.abc import Iterator, Sequence
 
-from farmd.host.firewall.openings import ALL_PORTS, ANYONE, Allowed, Opening, network_of, port_range, run, unsettled
+from farmd.host.firewall.openings import (
+    ALL_PORTS,
+    ANYONE,
+    Allowed,
+    Opening,
+    is_settled,
+    names_interface,
+    network_of,
+    port_range,
+    run,
+)
 
 _RULE = re.compile(r"(?m)^(\S.*?)\s+(?:ALLOW|LIMIT) IN\s+(\S+)")
+_ON_CARD = re.compile(r"(.*) on ([^\s()]+)")
 _PORTS = re.compile(r"(?:^|\s)(\d+(?:[,:]\d+)*)(?:/(tcp|udp))?(?=\s|$)")
 
 
-def allowed(status: str) -> Iterator[Allowed]:
-    """What `ufw status verbose` says is accepted."""
+def allowed(status: str, interface: str) -> Iterator[Allowed]:
+    """What `ufw status verbose` says is accepted on an interface."""
     if re.search(r"(?m)^Default: allow \(incoming\)", status):
         yield Allowed()
-    for to, origin in _RULE.findall(status):
+    for target, origin in _RULE.findall(status):
+        to, card = found.groups() if (found := _ON_CARD.fullmatch(target)) else (target, interface)
+        if not names_interface(card, interface):
+            continue
         address, _, protocol = origin.rpartition("/") if origin.endswith(("/tcp", "/udp")) else (origin, "", "")
         source = network_of(address) or network_of(ANYONE[6 if "(v6)" in to else 4])
         # An application's name stands in brackets behind its ports.
         if found := _PORTS.search(to.partition("(")[0]):
             yield from (Allowed(found[2] or "", port_range(ports), source) for ports in found[1].split(","))
-        elif to.startswith("Anywhere") and " on " not in to:
+        elif to.startswith("Anywhere"):
             yield Allowed(protocol, ALL_PORTS, source)
 
 
@@ -39,12 +53,14 @@ class Ufw:
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
         """By its list of rules."""
-        return unsettled(openings, list(allowed(run(["ufw", "status", "verbose"]))))
+        status = run(["ufw", "status", "verbose"])
+        return [one for one in openings if not is_settled(one, allowed(status, one.interface))]
 
     def commands(self, opening: Opening) -> list[list[str]]:
         """One `ufw allow`."""
         rule = ["proto", opening.protocol, "from", opening.source, "to", "any", "port", opening.ports(":")]
-        return [["ufw", "allow", *rule, "comment", "farmd"]]
+        card = ["in", "on", opening.interface] if opening.interface else []
+        return [["ufw", "allow", *card, *rule, "comment", "farmd"]]
 
     def open(self, openings: Sequence[Opening]) -> str:
         """Run the commands."""

@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""By which interface a packet reaches this server's firewall."""
+
+from __future__ import annotations
+
+import json
+import socket
+from contextlib import suppress
+
+from farmd.base.errors import FarmError
+from farmd.config.farm.values import FarmConfig
+from farmd.host.firewall.openings import Network, run
+from farmd.host.net import addresses, interfaces
+from farmd.model.rules import Address
+
+
+def networks() -> dict[str, list[Network]]:
+    """The networks of each interface that has an address, without link-local ones and those that only hold VIPs."""
+    names = dict(socket.if_nameindex())
+    found: dict[str, list[Network]] = {}
+    for address, index in addresses.with_networks():
+        name = names.get(index)
+        if name and name not in (*addresses.VIP_HOMES, addresses.BGP_SIGNAL) and not address.is_link_local:
+            found.setdefault(name, []).append(address.network)
+    return found
+
+
+def of_clients(config: FarmConfig, vip: Address | None) -> list[str]:
+    """The service interfaces in the network of `vip`, or all of them for a VIP that is routed here."""
+    # Even in native mode, the firewall sees a bridge or bond, not its port.
+    names = list(dict.fromkeys(map(interfaces.top_of, interfaces.for_clients(config))))
+    known = networks()
+    return [name for name in names if vip and any(vip in one for one in known.get(name, ()))] or names
+
+
+def of_source(source: Network, own: Address) -> list[str]:
+    """The interfaces by which `source` reaches the address `own`: those of the route back, else that of `own`."""
+    if own not in source:
+        origin = ["from", str(own)] if own.version == source.version else []
+        with suppress(FarmError):  # There is no route yet.
+            text = run(["ip", "-json", "route", "get", "fibmatch", str(source[source.num_addresses // 2]), *origin])
+            hops = [hop for route in json.loads(text) for hop in route.get("nexthops", [route])]
+            if names := [hop["dev"] for hop in hops if "dev" in hop]:
+                return names
+    return [addresses.interface_of(own)]
