@@ -82,6 +82,9 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
         case "kept":
             where = f"; see {values['folder']}" if values["folder"] else ""
             yield f"{node}: overwrote {counted(values['count'], 'unpublished change')} in {path}{where}", "remark"
+        case "set-aside":
+            lost = f"excluded files in {path} have lost their place: {values['names']}"
+            yield f"{node}: {lost}; they are kept in {values['kept']}", "warning"
         case "skipped":
             why = "has dropped out of the cluster" if values["is_gone"] else "is behind already"
             yield f"{node} {why}, and gets no clients until it has this version", "warning"

@@ -2,7 +2,8 @@
 """The directory that programs use: what was changed in it, and how it gets another version. Raises OSError.
 
 No file in it is ever written. A new version is built in a *stage* beside it, from copies of the changed files and hard
-links to the others, and is then exchanged with it by rename.
+links to the others, and is then exchanged with it by rename. The stage then holds what was displaced, and that may
+include excluded entries, of which no other copy exists.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import errno
 import os
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -38,6 +39,7 @@ from farmd.sync.store import PathRecord
 from farmd.sync.watch import TreeWatch
 
 _STAGE = ".farmd-stage"
+_NO_REPLACE = 1
 _EXCHANGE = 2
 
 
@@ -58,6 +60,8 @@ class LiveDirectory:
         self._watched: tuple[Path, int, int] | None = None
         self._late: Changes = {}
         self._units: list[str] = []
+        self._is_stage_unused = False
+        """This process has built the stage and not switched, so it holds only copies and links."""
 
     def locate(self) -> None:
         """Follow the links to the directory, and make it if it is missing."""
@@ -145,19 +149,23 @@ class LiveDirectory:
 
     def stage(self, todo: Changes, progress: Callable[[int], None]) -> list[str]:
         """Build what `switch` puts in place, durably. Returns the names that will be exchanged. Raises FarmError."""
-        self.clear_stage()
+        replaced = whole(todo)
+        for one in MountTable().entries:
+            if one.path.is_relative_to(self.real) and is_within(_below(one.path, self.real), replaced):
+                raise OSError(errno.EBUSY, "the version would remove this mount point", str(one.path))
         self._units = exchanges(todo, ())
-        if self._units and self._units[0] not in whole(todo):
+        if self._units and self._units[0] not in replaced:
             self._units = exchanges(todo, self._pinned(self._units[0]))
         for unit in self._units:
             with trees.opened(self.real, parent_of(unit)):  # If this fails, it must do so before any node switches.
                 pass
         with private_folder(self._stage_place()) as private:
+            self._is_stage_unused = True
             stage = private / _STAGE / "tree"
             stage.mkdir(0o700, parents=True)
             trees.copy_directories(self._tree, stage, directories_of(todo))
             copying.copy(self._tree, stage, todo, self.config.path, self.patterns, progress)
-            linked = [unit for unit in self._units if unit not in whole(todo)]
+            linked = [unit for unit in self._units if unit not in replaced]
             made = confined(lambda: [n for unit in linked for n in self._link(stage, unit, todo)], stage, self.real)
             trees.flush(stage, [*made, *trees.covered(stage, todo)] if made else trees.covered(stage, todo))
         return self._units
@@ -186,7 +194,8 @@ class LiveDirectory:
                     if (name := trees.joined(folder, entry.name)) in replaced:
                         continue
                     if entry.is_dir(follow_symlinks=False):
-                        left.append(name)
+                        if not trees.is_excluded(self.config.exclude, name):  # Else `_put_back` moves it whole.
+                            left.append(name)
                         continue
                     with suppress(FileNotFoundError):
                         os.link(entry.name, entry.name, src_dir_fd=old, dst_dir_fd=new, follow_symlinks=False)
@@ -198,9 +207,12 @@ class LiveDirectory:
             late = merged(self._watch.take()) if self._watch else {}
             self._late |= late
             parent = self.real.parent if "" in self._units else None
+            self._is_stage_unused = False
             confined(lambda: self._exchange(stage, todo), stage.parent, self.real, exchanges_in=parent)
             with suppress(OSError):
                 self._rescue(stage, late, todo, keep)
+            with suppress(OSError):  # `stranded` tries again.
+                self._put_back(stage, todo)
 
     def _exchange(self, stage: Path, todo: Changes) -> None:
         for unit in self._units:
@@ -225,16 +237,79 @@ class LiveDirectory:
             if old is None or not is_within(name, units) or (new is not None and os.path.samestat(old, new)):
                 continue
             if is_within(name, replaced) or trees.is_directory(self.real, name):
-                lost[name] = ChangeKind.CHANGED
+                if not trees.is_excluded(self.patterns, name):
+                    lost[name] = ChangeKind.CHANGED
             else:
                 confined(partial(trees.move, displaced, self.real, name), displaced, self.real)
         if lost:
             keep(displaced, lost)
 
+    def _put_back(self, displaced: Path, todo: Changes) -> list[str]:
+        """Move displaced excluded entries into their directories, durably. Returns those that have no place."""
+        exclude = self.config.exclude
+        entries = trees.walk(displaced, "", exclude) if exclude else ()
+        if not (names := [name for name, _ in entries if trees.is_excluded(exclude, name)]):
+            return []
+        places = {name: name for name in names}
+        for old in {each for name in names for each in above(name) if todo.get(each) is ChangeKind.REMOVED}:
+            if new := self._renamed(displaced, old, todo):
+                places |= {name: new + name.removeprefix(old) for name in names if is_within(name, {old})}
+
+        def move() -> Iterator[str]:
+            for name, place in places.items():
+                with suppress(OSError):  # Its directory is gone, or its name is taken.
+                    if trees.is_excluded(exclude, place) and _move_back(displaced, name, self.real, place):
+                        yield parent_of(place)
+
+        if self.real.is_dir():
+            trees.flush(self.real, confined(lambda: set(move()), displaced, self.real))
+        return [name for name in names if trees.about(displaced, name) is not None]
+
+    def _renamed(self, displaced: Path, old: str, todo: Changes) -> str:
+        """The only added directory that has the same files as the removed directory `old`, or ""."""
+        now_ns = time.time_ns()  # Sizes and times suffice, so no file is read.
+        added = (name for name, kind in todo.items() if kind is ChangeKind.ADDED)
+        equal = [
+            name
+            for name in added
+            if trees.is_directory(self._tree, name)
+            and trees.has_entries(self._tree / name, self.patterns)
+            and all(
+                trees.is_excluded(self.patterns, trees.joined(old, differing))
+                for differing in trees.compare(displaced / old, self._tree / name, None, (), now_ns)
+            )
+        ]
+        return equal[0] if len(equal) == 1 else ""
+
+    @contextmanager
+    def stranded(self) -> Iterator[tuple[Path, list[str]]]:
+        """The displaced tree, and the excluded entries in it that cannot go back. The others are put back first."""
+        if self._watch is None:  # After a restart, nothing has followed the links yet.
+            self.real = real_path(self.place)
+        place = self._stage_place()
+        if self._is_stage_unused or place.is_symlink() or not trees.is_directory(place, f"{_STAGE}/tree"):
+            yield place, []
+            return
+        with private_folder(place, make=False) as private:
+            displaced = private / _STAGE / "tree"
+            yield displaced, self._put_back(displaced, {})
+
     def clear_stage(self) -> None:
-        """Remove the stage, or after `switch` what it has displaced."""
+        """Remove the stage, or after `switch` what it has displaced. Save what is `stranded` first."""
         with SuppressGone():
             remove_private(self._stage_place(), _STAGE)
+        self._is_stage_unused = False
+
+
+def _move_back(displaced: Path, name: str, live: Path, place: str) -> bool:
+    """Move `name` to `place`, and replace nothing. Returns False if a hard link to it is there already."""
+    last = os.fsencode(os.path.basename(name))
+    with trees.opened(displaced, parent_of(name)) as old, trees.opened(live, parent_of(place)) as new:
+        if (there := trees.about(live, place)) and os.path.samestat(there, os.lstat(last, dir_fd=old)):
+            os.unlink(last, dir_fd=old)  # Else it would come back after its program has deleted it.
+            return False
+        libc.call("renameat2", old, last, new, last, _NO_REPLACE)
+    return True
 
 
 def _swap(new: int, new_name: str, old: int, old_name: str) -> None:
@@ -253,8 +328,10 @@ def _swap(new: int, new_name: str, old: int, old_name: str) -> None:
         try:  # This file system cannot exchange. It still replaces a file in one step.
             os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
         except OSError:
-            os.rename(old_name, f"{_STAGE}-{time.time_ns()}", src_dir_fd=old, dst_dir_fd=new)
-            os.rename(new_name, old_name, src_dir_fd=new, dst_dir_fd=old)
+            spare = f"{_STAGE}-{time.time_ns()}"  # What is displaced keeps its name, by which `exclude` finds it.
+            os.rename(new_name, spare, src_dir_fd=new, dst_dir_fd=new)
+            os.rename(old_name, new_name, src_dir_fd=old, dst_dir_fd=new)
+            os.rename(spare, old_name, src_dir_fd=new, dst_dir_fd=old)
 
 
 def _mounted_below(real: Path) -> Iterator[str]:

@@ -18,7 +18,7 @@ from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.sync import SharedPathData
 from farmd.sync import copying, trees, wire
-from farmd.sync.changes import Changes, directories_of, first_of, significant, some_names
+from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, significant, some_names
 from farmd.sync.live import LiveDirectory
 from farmd.sync.sandbox import run_command
 from farmd.sync.settings import SyncSettings
@@ -164,7 +164,7 @@ class SyncNode:
                 tree.store.clear()
             if record.unswitched and record.version and tree.live.loss(record) != "unmounted":
                 self._finish_switch(tree, record.unswitched)
-            tree.live.clear_stage()
+            self.clear_stage(tree)
             if record.version and not record.since_ns:  # Only now: to remove a hard link changes the file's ctime.
                 self.ledger.update({tree.path: {"since_ns": time.time_ns()}}, must=False)
             if tree.has_switched:
@@ -175,6 +175,7 @@ class SyncNode:
         live = tree.live
         live.locate()
         if todo := trees.compare(live.real, tree.store.tree, unswitched, live.patterns):
+            self.clear_stage(tree)
             live.stage(todo, lambda _: None)
             live.switch(todo, lambda root, lost: self.emit_kept(tree, lost, self.keep(tree, root, lost)))
         self.ledger.update({tree.path: {"unswitched": {}}})
@@ -196,20 +197,52 @@ class SyncNode:
         """Copy these names from `root` to a new folder, durably. Returns that; None if none of them exists."""
         if not (there := {name: kind for name, kind in lost.items() if trees.about(root, name) is not None}):
             return None
+        with self._kept_folder(tree, root, there) as folder:
+            copying.copy(root, folder, there, tree.path, tree.live.patterns)
+        return folder
+
+    @contextmanager
+    def _kept_folder(self, tree: SharedTree, root: Path, names: Changes) -> Iterator[Path]:
+        """A new folder with the directories above `names`. After the block it is durable; after an error, gone."""
         top = Path(self.settings.kept)
         top.mkdir(0o700, exist_ok=True)
         folder = top / f"{utc_text().replace(':', '')}-{tree.live.place.name}"
         folder.mkdir(0o700)
         try:
-            trees.copy_directories(root, folder, directories_of(there))
-            copying.copy(root, folder, there, tree.path, tree.live.patterns)
-            trees.flush(folder, trees.covered(folder, there))
+            trees.copy_directories(root, folder, directories_of(names))
+            yield folder
+            trees.flush(folder, trees.covered(folder, names))
             trees.flush(top, [""])
+            trees.flush(top.parent, [""])
         except BaseException:
             with suppress(OSError):
                 trees.remove(top, folder.name)
             raise
-        return folder
+
+    def clear_stage(self, tree: SharedTree) -> None:
+        """Remove the stage, but none of the excluded entries that a switch has displaced."""
+        self.set_aside(tree)
+        tree.live.clear_stage()
+
+    def set_aside(self, tree: SharedTree) -> dict[str, Any]:
+        """Move the excluded entries that have lost their place to a new folder. Returns the event's data, if any."""
+        with tree.live.stranded() as (root, names):
+            if not names:
+                return {}
+            entries = dict.fromkeys(names, ChangeKind.ADDED)
+            with self._kept_folder(tree, root, entries) as folder:
+                if is_copied := not trees.can_move(root, folder):
+                    copying.copy(root, folder, entries, tree.path, ())
+            data = {"path": tree.path, "names": some_names(names), "kept": str(folder)}
+            text = f"excluded files in {tree.path} have lost their place: {data['names']}; they are kept in {folder}"
+            self.emit("sync.set_aside", text, data)
+            for name in names:
+                if is_copied:
+                    trees.remove(root, name)
+                else:
+                    trees.move(root, folder, name)  # It needs no room, and an upload under way ends there.
+            trees.flush(folder, directories_of(entries))
+        return data
 
     def emit_kept(self, tree: SharedTree, lost: Changes, folder: Path | None) -> None:
         """Record that a version has overwritten changes."""

@@ -210,6 +210,7 @@ class Transaction:
             kind, names = SYNC_CONFLICT if plan.changes is not None else SYNC_FIRST_CONFLICT, some_names(plan.lost)
             raise kind.error(path=tree.path, me=node.me, names=names, kept=node.settings.kept, accept="overwrite")
         plan.kept = node.keep(tree, live.real, plan.lost)
+        node.clear_stage(tree)
         if plan.todo and len(units := live.stage(plan.todo, self._progress(tree))) > 1:
             self._report("piecewise", path=tree.path, count=len(units))
 
@@ -232,6 +233,10 @@ class Transaction:
         for plan in (plan for plan in self._plans if plan.lost):
             with suppress(FarmError):
                 self._report("kept", path=plan.tree.path, count=len(plan.lost), folder=str(plan.kept or ""))
+        for plan in (plan for plan in self._plans if plan.todo):
+            with suppress(FarmError, OSError):  # The stage stays until `tidy` succeeds in this.
+                if data := node.set_aside(plan.tree):
+                    self._report("set-aside", **data)
         for tree in failed:
             raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"`{tree.config.reload}`: {tree.cause}")
 

@@ -6,6 +6,7 @@ Other users may own directories in these trees. So whatever writes opens its dir
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Iterable, Iterator
@@ -116,6 +117,16 @@ def move(source: Path, target: Path, name: str) -> None:
     last = os.path.basename(name)
     with opened(source, parent_of(name)) as old, opened(target, parent_of(name)) as new:
         os.rename(last, last, src_dir_fd=old, dst_dir_fd=new)
+
+
+def can_move(source: Path, target: Path) -> bool:
+    """Whether two directories are on one mount and one subvolume, so that `move` works between them."""
+    try:
+        os.rename(f"{source}/.", f"{target}/.")  # It always fails, but the kernel compares the mounts first.
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return False
+    return os.stat(source).st_dev == os.stat(target).st_dev
 
 
 def copy_directories(source: Path, target: Path, names: Iterable[str]) -> None:

@@ -2,10 +2,25 @@
 from __future__ import annotations
 
 import os
+import subprocess
 
 import pytest
 
 from tests.unit.sync.cluster import SITE, Cluster
+
+
+@pytest.fixture
+def mount():
+    places = []
+
+    def make(place, *words):
+        place.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["mount", *words, place], check=True)
+        places.append(place)
+
+    yield make
+    for place in places:
+        subprocess.run(["umount", "-lq", place], check=False)
 
 
 @pytest.fixture

@@ -227,20 +227,6 @@ def test_an_empty_source_erases_nothing_and_can_be_restored(make_cluster, is_rem
     assert (one.site / "img/icons/a.svg").exists()
 
 
-@pytest.fixture
-def mount():
-    places = []
-
-    def make(place, *words):
-        place.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["mount", *words, place], check=True)
-        places.append(place)
-
-    yield make
-    for place in places:
-        subprocess.run(["umount", "-lq", place], check=False)
-
-
 def test_a_mount_point_is_shared_and_what_lies_under_it_is_not(make_cluster, mount, tmp_path):
     (tmp_path / "node2/site").mkdir(parents=True)
     (tmp_path / "node2/site/stale").touch()
