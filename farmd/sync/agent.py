@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
+import signal
 import socket
 import sys
 import time
@@ -53,15 +54,17 @@ class SyncAgent:
         self._stop = asyncio.Event()
 
     async def run(self) -> None:
-        """Serve until farmd says `end`. Raises OSError and FarmError."""
+        """Serve until farmd says `end`, or SIGTERM comes. Raises OSError and FarmError."""
         address = self._settings.addresses[self._settings.me]
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         listener = socket.create_server((address, self._settings.port), family=family)
         serving = in_thread(partial(serve, self._node, listener, self._upkeep.wake))
         serving.add_done_callback(lambda _: self._loop.call_soon_threadsafe(self._stop.set))
+        self._loop.add_signal_handler(signal.SIGTERM, self._stop.set)
         self._upkeep.start()
         await self._server.start()
         await self._stop.wait()
+        self._node.end()
         await self._server.close()
         if serving.done():
             serving.result()

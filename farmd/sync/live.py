@@ -32,6 +32,7 @@ from farmd.sync.changes import (
     is_within,
     merged,
     parent_of,
+    significant,
     whole,
 )
 from farmd.sync.sandbox import confined
@@ -128,6 +129,18 @@ class LiveDirectory:
         rest = {name: kind for name, kind in self.local.items() if name not in suspects and not is_within(name, tops)}
         self.local = rest | trees.compare(self._tree, self.real, suspects, self.patterns, since_ns)
         self._watched = watched
+
+    def has_changes_after(self, at_ns: int) -> bool:
+        """Whether any of the changes in `local` was made after this time."""
+
+        def names() -> Iterator[str]:
+            for top, kind in significant(self.local).items():
+                yield parent_of(top) if kind is ChangeKind.REMOVED else top
+                if kind is not ChangeKind.PERMISSIONS and trees.is_directory(self.real, top):
+                    yield from (name for name, _ in trees.walk(self.real, top, self.patterns))
+
+        found = (trees.about(self.real, name) for name in names() if not trees.is_excluded(self.patterns, name))
+        return any(one is not None and one.st_ctime_ns > at_ns for one in found)
 
     def assume_equal(self) -> None:
         """The directory becomes the version. Whatever has happened since the last `refresh` is still noticed."""

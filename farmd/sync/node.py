@@ -12,7 +12,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from farmd.base.clock import utc_text
+from farmd.base.clock import boot_id, utc_text
 from farmd.base.errors import reason_and_file
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
@@ -78,6 +78,7 @@ class SyncNode:
         folder = Path(settings.folder)
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self.ledger = VersionLedger(folder)
+        self.boot = boot_id()
         self.keys = wire.AgentKeys(Path(settings.keys))
         self.trees: dict[str, SharedTree] = {}
         for one in (one for one in settings.shared if settings.holds(self.me, one)):
@@ -94,6 +95,7 @@ class SyncNode:
         """Held from the commit to the end of the reload. Meanwhile the ledger is ahead of the files."""
         self.ended_s = 0.0
         """When the last transaction ended."""
+        self._has_ended = False
         self._lock = threading.Lock()
 
     @contextmanager
@@ -186,6 +188,39 @@ class SyncNode:
         if (record := self.ledger[tree.path]).version:
             with self.failing(tree.path):
                 tree.live.refresh(record.since_ns, scan=scan)
+                if record.boot != self.boot and not self._has_ended and not tree.live.loss(record):
+                    if self._has_crashed(tree) and tree.live.has_changes_after(record.flushed_ns):
+                        self._restore(tree)
+                    self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
+
+    def _has_crashed(self, tree: SharedTree) -> bool:
+        """Whether the server went down without a shutdown, and `refresh` has not dealt with that yet."""
+        record = self.ledger[tree.path]
+        return bool(record.version) and record.boot not in ("", self.boot)
+
+    def _restore(self, tree: SharedTree) -> None:
+        """Go back to the version, and keep the local changes. Nothing tells which of them a crash has cut short."""
+        local = tree.live.local
+        lost = significant(local)
+        self.emit_kept(tree, lost, self.keep(tree, tree.live.real, lost), why="a crash may have damaged them")
+        self.ledger.update({tree.path: {"unswitched": local, "owes_reload": True, "since_ns": 0}})
+        tree.is_untidy = True
+        self.tidy(tree)
+        self.reload(tree)
+        tree.live.refresh(self.ledger[tree.path].since_ns, scan=True)
+
+    def flush_changes(self, tree: SharedTree) -> None:
+        """Make the local changes durable, so that they stay after a crash. It needs no lock. Raises OSError."""
+        if not self._has_crashed(tree) and tree.live.has_changes_after(self.ledger[tree.path].flushed_ns):
+            began_ns = time.time_ns() - trees.TICK_NS
+            trees.flush_all(tree.live.real)
+            self.ledger.update({tree.path: {"flushed_ns": began_ns}})
+
+    def end(self) -> None:
+        """Record that the agent ends in order, so that the next boot is not taken for one after a crash."""
+        ours = [path for path, record in self.ledger.records.items() if record.boot == self.boot]
+        self._has_ended = True  # The other threads run on for a moment.
+        self.ledger.update({path: {"boot": ""} for path in ours}, must=False)
 
     def reload(self, tree: SharedTree) -> str:
         """Run the path's reload command. Returns how it has failed, or ""."""
@@ -244,10 +279,11 @@ class SyncNode:
             trees.flush(folder, directories_of(entries))
         return data
 
-    def emit_kept(self, tree: SharedTree, lost: Changes, folder: Path | None) -> None:
+    def emit_kept(self, tree: SharedTree, lost: Changes, folder: Path | None, *, why: str = "") -> None:
         """Record that a version has overwritten changes."""
         where = f"; they are kept in {folder}" if folder else ""
-        text = f"unpublished changes in {tree.path} were overwritten: {some_names(lost)}{where}"
+        because = f", because {why}" if why else ""
+        text = f"unpublished changes in {tree.path} were overwritten{because}: {some_names(lost)}{where}"
         self.emit("sync.overwritten", text, {"path": tree.path, "kept": str(folder or "")})
 
     def state_of(self, tree: SharedTree) -> str:
@@ -256,7 +292,8 @@ class SyncNode:
         with suppress(OSError):
             if record.version and not record.unswitched and (loss := tree.live.loss(record)):
                 return loss
-        if record.unswitched or (record.newest > record.version and record.newest != self.pending):
+        lacks_newest = record.newest > record.version and record.newest != self.pending
+        if lacks_newest or record.unswitched or self._has_crashed(tree):
             return "behind"
         return "not-reloaded" if record.owes_reload else "current" if record.version else "unpublished"
 

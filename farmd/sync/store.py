@@ -41,6 +41,10 @@ class PathRecord:
     mount: str = "/"
     """Where the file system that holds the directory was mounted then."""
     is_empty: bool = True
+    boot: str = ""
+    """The boot in which an agent looks after the directory; "" once it has ended in order."""
+    flushed_ns: int = 0
+    """What was written to the directory before this time is on the disk."""
 
     @property
     def version(self) -> Version:

@@ -35,9 +35,6 @@ from farmd.sync.node import SharedTree, SyncNode
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
 
-_TICK_NS = 20_000_000
-"""A ctime may be so much older than the clock."""
-
 
 class ReportStep(Protocol):
     """Reports progress to the caller. Raises FarmError if the caller is gone."""
@@ -65,7 +62,7 @@ class _PathPlan:
     """The names at which the store's tree was changed; None: anywhere."""
     is_live: bool = False
     """The version is a copy of this node's directory, so there is nothing to switch."""
-    began_ns: int = field(default_factory=lambda: time.time_ns() - _TICK_NS)
+    began_ns: int = field(default_factory=lambda: time.time_ns() - trees.TICK_NS)
     todo: Changes = field(default_factory=dict)
     lost: Changes = field(default_factory=dict)
     kept: Path | None = None
@@ -249,6 +246,7 @@ class Transaction:
             "unswitched": plan.todo,
             "owes_reload": True,
             "since_ns": plan.began_ns if plan.is_live else 0,
+            "boot": self._node.boot,
             "mount": tree.live.mount(),
             "is_empty": not trees.has_entries(tree.store.tree, tree.live.patterns),
         }

@@ -23,6 +23,8 @@ from farmd.sync.changes import ChangeKind, Changes, directories_of, parent_of, w
 
 Patterns = tuple[str, ...]
 
+TICK_NS = 20_000_000
+"""A ctime may be so much older than the clock."""
 _BLOCK_BYTES = 1 << 20
 _MOST_FSYNCS = 64
 """Beyond this, one sync of the whole file system is faster. That also waits for what other programs have written."""
@@ -97,13 +99,18 @@ def flush(root: Path, names: Iterable[str]) -> None:
     """Make these files and directories durable."""
     few = list(islice(names, _MOST_FSYNCS + 1))
     if len(few) > _MOST_FSYNCS:
-        with opened(root, "") as fd:
-            libc.call("syncfs", fd)
+        flush_all(root)
         return
     for name in few:
         if (found := about(root, name)) and (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
             with opened(root, name, os.O_RDONLY | os.O_NONBLOCK) as fd:
                 os.fsync(fd)
+
+
+def flush_all(root: Path) -> None:
+    """Make the whole file system of `root` durable."""
+    with opened(root, "") as fd:
+        libc.call("syncfs", fd)
 
 
 def remove(root: Path, name: str) -> None:

@@ -25,6 +25,8 @@ QUIET_S = 2.0
 _POLL_S = 0.25
 _ASK_S, _ASK_SOON_S = 5.0, 0.25
 _RETRY_S = 15.0
+_FLUSH_S = 30.0
+"""The kernel writes its cache out about as often, so this adds little."""
 _SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
 
 
@@ -41,6 +43,7 @@ class SyncUpkeep:
         """The last answer of each node."""
         self._woken, self._news = threading.Event(), threading.Event()
         self._scanned_s = dict.fromkeys(node.trees, time.monotonic())
+        self._flushed_s = time.monotonic()
         self._tried_s: dict[str, float] = {}
         self._failed_s: dict[str, float] = {}
         self.sure_ns = 0
@@ -113,13 +116,19 @@ class SyncUpkeep:
             if tree.has_switched and now_s - node.ended_s < QUIET_S:
                 continue
             before = tree.live.local
+            record = node.ledger[tree.path]
             with suppress(FarmError), node.locked(SyncWork.LOOKING, 0):
                 self._inspect(tree, now_s)
-            if tree.live.local is not before:
+            if tree.live.local is not before or node.ledger[tree.path] is not record:
                 self._news.set()
         due = [tree for tree in node.trees.values() if self._is_due(tree, now_s)]
         if due:
             self._publish(due, now_s)
+        if now_s - self._flushed_s > _FLUSH_S:
+            self._flushed_s = now_s
+            for tree in node.trees.values():
+                with suppress(OSError):
+                    node.flush_changes(tree)
         return _POLL_S
 
     def _inspect(self, tree: SharedTree, now_s: float) -> None:

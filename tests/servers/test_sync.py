@@ -279,6 +279,19 @@ def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mi
     assert "not published" not in must(lab, "node1", "farmctl sync status")
 
 
+@pytest.mark.usefixtures("logs", "site")
+def test_a_node_that_loses_power_with_an_unflushed_release_returns_with_the_published_page(lab):
+    must(lab, "node1", "echo old > /var/www/shop/release; farmctl sync")
+    # The directory's fsync puts the new name on the disk, but not the file's contents.
+    must(lab, "node1", "cd /var/www/shop; rm release; echo unflushed > release; sync .")
+    lab.power("node1", Power.CUT)
+    lab.power("node1", Power.ON)
+    wait_healthy(lab)
+
+    page = lab.exec("client1", ["curl", "-fsSH", f"Host: {NAME}", f"http://{address_of(lab, 'node1')}/release"])
+    assert page.stdout in ("old\n", "unflushed\n")  # The agent's own flush may have come just in time.
+
+
 def begins_with(file, text):
     with suppress(FileNotFoundError):
         return file.read_text().startswith(text)
