@@ -12,17 +12,9 @@ from farmd.base.phrases import last_line
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
-from farmd.host.command import cut_off
+from farmd.host.command import cut_off, tail
 
 _MOST_BYTES = 64 * 1024
-
-
-async def _end_of(output: asyncio.StreamReader) -> bytes:
-    """The last `_MOST_BYTES` of a script's output. All of it is read, or the script would wait for room in the pipe."""
-    kept = b""
-    while some := await output.read(_MOST_BYTES):
-        kept = (kept + some)[-_MOST_BYTES:]
-    return kept
 
 
 class ScriptCheck(ModuleProbe):
@@ -76,7 +68,7 @@ async def run_in(group: ControlGroup, argv: Sequence[str], environment: Mapping[
         env=dict(os.environ) | dict(environment),
     )
     assert process.stdout is not None
-    reading = asyncio.create_task(_end_of(process.stdout))
+    reading = asyncio.create_task(tail(process.stdout, _MOST_BYTES))
     try:
         await processes.end_of(process.pid)
         group.end()  # Processes that the script left behind would keep the pipe open.

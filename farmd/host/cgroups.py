@@ -76,8 +76,7 @@ class ControlGroup:
 
     def command(self, argv: list[str]) -> list[str]:
         """The command line that enters the group and then becomes `argv`."""
-        # Writing 0 moves the writing process. Avoid "$" here: if systemd reloads its units right after systemd-run has
-        # submitted this command, it takes "$@" for a program's name.
+        # Writing 0 moves the writing process.
         entry = shlex.quote(str(self.path / "cgroup.procs"))
         return ["/bin/sh", "-c", f"echo 0 > {entry} && exec {shlex.join(argv)}"]
 

@@ -197,10 +197,9 @@ class SystemdUnits:
         """In a unit of its own, without farmd's restrictions."""
         if (await systemd.show(unit)).runs:
             raise _under_way(unit)
-        options = ["--collect", "--quiet", f"--unit={unit}", f"--description=farmd: {unit.removeprefix('farm-')}"]
-        options.append(f"--property=StandardOutput=truncate:{output}")
-        program, step = [sys.executable, "-I", "-m", module, *words], "Use farmctl on a server instead"
-        if failure := (await command.run(["systemd-run", *options, "--", *program], step)).failure:
+        program = [sys.executable, "-I", "-m", module, *words]
+        argv = systemd.detached(program, f"farmd: {unit.removeprefix('farm-')}", unit, output)
+        if failure := (await command.run(argv, "Use farmctl on a server instead")).failure:
             raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=failure)
 
     async def end(self, program: LastingProcess) -> None:

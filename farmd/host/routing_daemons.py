@@ -9,6 +9,7 @@ import re
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
@@ -26,7 +27,17 @@ _ANSWER_S = 3.0
 _HELPER_S = 20.0
 _HELP_AGAIN_S = 60.0
 """A daemon that was killed leaves its socket behind. Each try by systemd writes to the journal."""
-_CONNECT = "import socket, sys; sys.exit(socket.socket(fileno=0).connect_ex(sys.argv[1]))"
+_CONNECT = """\
+import socket, sys
+line = socket.socket(socket.AF_UNIX)
+line.setblocking(False)
+if code := line.connect_ex(sys.argv[1]):
+    sys.exit(code)
+back = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+back.connect(sys.argv[2])
+socket.send_fds(back, [b"."], [line.fileno()])
+"""
+"""Connects to one socket, and sends that connection to another."""
 _FRR_END = re.compile(rb"\0\0\0.\Z", re.DOTALL)
 """bgpd ends an answer with three zeros and a status."""
 _BIRD_END = re.compile(rb"(\A|\n)\d{4} .*\n\Z")
@@ -117,15 +128,21 @@ class RoutingDaemonClient:
 
 
 def _connect_as_root(line: socket.socket, path: Path) -> int:
-    """0, or the number of the error. Raises OSError."""
-    words = [sys.executable, "-I", "-S", "-c", _CONNECT, str(path)]
-    argv = systemd.unconfined(words, "farmd connects to the routing daemon", Path("/"), ())
-    try:
-        done = subprocess.run(argv, stdin=line.fileno(), capture_output=True, timeout=_HELPER_S, check=False)
-    except subprocess.TimeoutExpired as error:
-        raise TimeoutError("systemd-run takes too long") from error
-    finally:
-        line.settimeout(_ANSWER_S)  # systemd makes the descriptor blocking, also for us.
+    """Connect `line` with root's rights, and return 0 or the number of the error. Raises OSError."""
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as back:
+        address = f"/proc/{os.getpid()}/root{folder}/back"  # farmd has a /tmp of its own.
+        back.bind(address)
+        back.settimeout(_ANSWER_S)
+        words = [sys.executable, "-I", "-S", "-c", _CONNECT, str(path), address]
+        argv = systemd.unconfined(words, "farmd connects to the routing daemon", Path("/"), (), _HELPER_S)
+        try:
+            done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=_HELPER_S, check=False)
+        except subprocess.TimeoutExpired as error:
+            raise TimeoutError("systemd-run takes too long") from error
+        if not done.returncode:
+            for connected in socket.recv_fds(back, 1, 1)[1]:
+                os.dup2(connected, line.fileno(), inheritable=False)
+                os.close(connected)
     return done.returncode
 
 

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""systemd's units, by `systemctl`: started, stopped, looked at."""
+"""systemd's units: started, stopped and looked at by `systemctl`, and transient ones made by `systemd-run`."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import re
+import shlex
 import signal
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -43,6 +44,15 @@ _NAMES_A_CAUSE = re.compile(
 _MOST_CHARACTERS = 200
 _PATH = re.compile(r"(?<![^\s'\"=;])/[^\s'\";]+")
 _VARIABLE = re.compile(r"\$+\{?\w+\}?|%\w")
+
+_NAME_WAITER = 'export FARMD_WAITER=/proc/$$; exec "$@"'
+"""Tells a unit which `systemd-run` waits for it."""
+_OPEN_STREAMS = """\
+[ -O "$FARMD_WAITER" ] && read -r farmd_name <"$FARMD_WAITER/comm" && [ "$farmd_name" = systemd-run ] || exit 1
+exec 2>>"$FARMD_WAITER/fd/2" >>"$FARMD_WAITER/fd/1" <"$FARMD_WAITER/fd/0"
+"""
+"""The unit opens the waiter's streams itself: `--pipe` would send them over the bus, which SELinux forbids on RHEL.
+If the waiter was killed, the command does not begin, and the waiter's number may be another process's by now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,17 +110,43 @@ def present() -> bool:
     return _RUNTIME.is_dir()
 
 
-def unconfined(argv: list[str], description: str, folder: Path, names: Iterable[str]) -> list[str]:
+def unconfined(
+    argv: list[str], description: str, folder: Path, names: Iterable[str], timeout_s: float | None = None
+) -> list[str]:
     """The command line that runs `argv` with all rights of root, free of farmd's own restrictions.
 
     farmd has only a few capabilities, and its children would inherit that limit. So systemd, if there is one, starts
-    the command, with our standard streams and the environment variables `names`. The exit status is the command's.
+    the command, with the environment variables `names` and our standard streams: pipes or files, no sockets. The exit
+    status is the command's. After `timeout_s` systemd ends the command and its children.
     """
     if not present():
         return argv
-    options = ["--quiet", "--pipe", "--wait", "--collect", "--service-type=exec", "--property=KillMode=process"]
-    options += [f"--description={description}", f"--working-directory={folder}"]
-    return ["systemd-run", *options, *(f"--setenv={name}" for name in names), "--", *argv]
+    options = ["--wait", "--service-type=exec", f"--working-directory={folder}"]
+    # No connection to the journal: its disk may hang.
+    options += ["--property=StandardOutput=null", "--property=StandardError=null"]
+    options.append("--property=KillMode=process" if timeout_s is None else f"--property=RuntimeMaxSec={timeout_s}")
+    options += [f"--setenv={name}" for name in (*names, "FARMD_WAITER")]
+    return ["/bin/sh", "-c", _NAME_WAITER, "sh", *_transient(argv, description, options, _OPEN_STREAMS)]
+
+
+def detached(argv: list[str], description: str, unit: str, output: Path | None = None) -> list[str]:
+    """The command line that starts `argv` as `unit` and does not wait. It writes to `output`, or else the journal."""
+    redirection = "" if output is None else f"exec >{shlex.quote(str(output))} 2>&1\n"
+    return _transient(argv, description, [f"--unit={unit}", f"--property=SyslogIdentifier={unit}"], redirection)
+
+
+def _transient(argv: list[str], description: str, options: list[str], redirection: str) -> list[str]:
+    """The call of `systemd-run` for a shell that runs `redirection` and then becomes `argv`, word for word.
+
+    systemd itself opens and executes none of farmd's files, which SELinux may forbid. On RHEL, `env` leads into
+    farmd's own domain. A shell would lead into that of init scripts, whose children may be denied farmd's pipes.
+    """
+    # systemd expands `$` in arguments. Doubling it is not enough: version 252 garbles `$` and `;` if it reloads before
+    # the unit starts. So the words travel in the environment, and backticks fetch them.
+    script = f"{redirection}unset FARMD_START FARMD_WAITER; exec {shlex.join(argv)}"
+    shell = ["/usr/bin/env", "/bin/sh", "-c", 'eval "`/usr/bin/printenv FARMD_START`"']
+    options = ["--quiet", "--collect", f"--description={description}", *options, f"--setenv=FARMD_START={script}"]
+    return ["systemd-run", *options, "--", *shell]
 
 
 async def show(unit: str) -> UnitState:

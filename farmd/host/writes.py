@@ -93,15 +93,15 @@ class WriteScope:
         return [pid for group in self.groups for pid in cgroups.processes_in(cgroups.mount() / group.strip("/"))]
 
 
-def as_root(program: str, *words: str) -> list[str]:
+def as_root(program: str, *words: str, timeout_s: float | None = None) -> list[str]:
     """The command line that runs one of farmd's Python modules with all of root's rights."""
     about = "farmd checks an application's files"
-    return systemd.unconfined([sys.executable, "-P", "-m", program, *words], about, Path("/"), ())
+    return systemd.unconfined([sys.executable, "-P", "-m", program, *words], about, Path("/"), (), timeout_s)
 
 
 async def ask(program: str, *words: str) -> Any:
     """What such a program answers. Raises FarmError, and TimeoutError if a disk hangs."""
-    end = await command.run(as_root(program, *words), "Check farmd's installation", _ASK_S)
+    end = await command.run(as_root(program, *words, timeout_s=_ASK_S), "Check farmd's installation", _ASK_S)
     if end.failure:
         raise PROGRAM_FAILED.error(program=program, cause=end.failure)
     return json.loads(end.output)

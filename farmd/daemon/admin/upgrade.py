@@ -165,8 +165,7 @@ class PackageUpgrade(Controller):
         if everywhere:
             await begin(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
         else:
-            about = "--description=farmd: another version is installed"
-            await _run("systemd-run", "--collect", "--quiet", f"--unit={UNIT}", about, "--", *words)
+            await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
         where = " on all servers" if everywhere else ""
         self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
         return {"version": (await _installed())[0], "state": "starting"}
@@ -181,7 +180,7 @@ class PackageUpgrade(Controller):
         script = self._folder / _SCRIPT.name
         shutil.copy(_SCRIPT, script)
         (self._folder / "state").write_text("starting\n")
-        return [str(script), str(self._folder), str(kind)]
+        return ["/bin/sh", str(script), str(self._folder), str(kind)]
 
     def _whole(self, sha256: str) -> Path:
         """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""

@@ -274,8 +274,9 @@ class PairReadiness(Controller):
         words = ["sh", "-c", script, "sh", *catalogue.changed_options(self._config.unit_settings)]
         # Without `true` the journal shows a failed unit.
         script = f"timeout {_MISTAKES_S} {shlex.join(words)} || true"
-        argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), ())
-        said = (await command.run(argv, "See `journalctl`", _MISTAKES_S + _ASK_S)).output.strip()
+        within_s = _MISTAKES_S + _ASK_S
+        argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), (), within_s)
+        said = (await command.run(argv, "See `journalctl`", within_s)).output.strip()
         return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
 
     async def _outdated(self) -> Finding | None:

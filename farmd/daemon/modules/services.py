@@ -48,7 +48,8 @@ class ApplicationCheckpoint:
         script = catalogue.checkpoint_script(self._services)
         if script and systemd.present():
             script = f"({script}\n) || true"  # Otherwise the journal shows a failed unit.
-            argv = systemd.unconfined(["sh", "-c", script], "farmd asks a database for a checkpoint", Path("/"), ())
+            about = "farmd asks a database for a checkpoint"
+            argv = systemd.unconfined(["sh", "-c", script], about, Path("/"), (), _WITHIN_S)
             with suppress(FarmError, TimeoutError):
                 await command.run(argv, "See `journalctl`", _WITHIN_S)
 

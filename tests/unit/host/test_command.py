@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program whose pipes outlive it, as those of `systemd-run --pipe` do."""
+"""A program whose pipes outlive it, as those of a transient unit do."""
 
 from __future__ import annotations
 
@@ -36,3 +36,9 @@ def test_the_time_limit_holds_although_the_pipes_stay_open() -> None:
     with pytest.raises(TimeoutError):
         asyncio.run(command.run(["sh", "-c", "sleep 10 & wait"], "", 0.5))
     assert time.monotonic() - began_s < 8
+
+
+def test_only_the_end_of_too_much_output_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "_MOST_BYTES", 5)
+    end = asyncio.run(command.run(["sh", "-c", "seq 1000; seq 2000 >&2; exit 3"], ""))
+    assert end == command.CommandEnd(3, "1000\n", "2000\n")

@@ -108,3 +108,14 @@ def test_the_end_of_a_virtual_machine_that_has_died_is_not_waited_for(tmp_path: 
     with subprocess.Popen(["true"]) as died:
         died.wait()
     assert subprocess.run(shlex.split(*stop), env={"MAINPID": str(died.pid)}, timeout=5, check=False).returncode == 0
+
+
+def test_systemd_gets_no_argument_that_it_would_expand_and_no_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    """tests/servers/test_transient_units.py asks real ones."""
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    argv = ["/var/lib/farmd/script", "${program%% *}", ";"]
+    for line in (systemd.unconfined(argv, "a test", Path("/"), ()), systemd.detached(argv, "a test", "unit")):
+        program, *arguments = line[line.index("--") + 1 :]
+        assert program == "/usr/bin/env"
+        assert not set("$%;") & set("".join(arguments))
+        assert "--pipe" not in line
