@@ -35,6 +35,7 @@ def environment(home: Path) -> dict[str, str]:
         "FARMD_LAB": home.parent.name,
         "FARMCTL_SOCKET": str(home / DEFAULT_SOCKET.name),
         "SYSTEMCTL_FORCE_BUS": "1",
+        "SYSTEMCTL_SKIP_SYSV": "1",  # Else `disable` edits the links in /etc/rc?.d before it fails.
         "DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={home / 'no-bus'}",
     }
 

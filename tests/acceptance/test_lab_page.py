@@ -107,5 +107,12 @@ def test_a_reader_gets_a_shell_on_a_whole_server_and_cuts_its_power(reader: Read
     *build, shell = SERVERS.splitlines()
     reader.run("\n".join(build))
     assert reader.run(shell, typed="hostname; systemctl is-active farmd nginx").split() == ["node1", "active", "active"]
+
+    # The server plays a machine with a farmd and a systemd of its own, and has a lab inside.
+    reader.run(shell, typed="farmctl lab up --nodes 1 --clients 1")
+    for command in ("farmctl events", "systemctl is-active farmd", "ls /var/lib/farmd/events.jsonl"):
+        reader.run(shell, typed=f"{command} && ! farmctl lab exec client1 {command}")
+    reader.run(shell, typed="farmctl lab down && farmctl events")
+
     reader.run(in_text("power"))
     assert "it is off" in reader.run(f"! {shell} 2>&1")
