@@ -21,6 +21,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
 from tests.lab.conftest import lab_name
+from tests.released import recordings
 from tests.servers import database
 from tests.servers.campaign import Campaign
 from tests.servers.conftest import newest_package
@@ -42,7 +43,7 @@ def main() -> None:
     found = {}
     try:
         lab.up()
-        database.protect(lab, _previous_package() if arguments.previous else newest_package())
+        database.protect(lab, recordings.package() if arguments.previous else newest_package())
         if arguments.previous:
             found["previous"] = _cuts(lab, arguments.cuts, shows_steps=arguments.steps)
             _upgrade(lab)
@@ -55,12 +56,6 @@ def main() -> None:
     print(table(("", "min ms", "median ms", "max ms"), rows))
     print(f"goal: {GOAL_MS} ms with `fastest`")
     print(f"written to {publish('database-failover', {'cuts': arguments.cuts, 'cases': found})}")
-
-
-def _previous_package() -> Path:
-    for package in (Path(__file__).parents[1] / "dist" / "previous").glob("farmd_*.deb"):
-        return package
-    raise SystemExit("There is no package of the previous release: run packaging/previous first.")
 
 
 def _cuts(lab: Lab, count: int, *, shows_steps: bool) -> dict[str, Any]:

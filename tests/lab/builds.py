@@ -15,6 +15,7 @@ from unittest.mock import patch
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
+from tests.released import recordings
 
 ROOT = Path(__file__).parents[2]
 
@@ -31,10 +32,9 @@ def new_build(folder: Path, change: Callable[[Path], None]) -> Path:
     return folder
 
 
-def previous_release(folder: Path) -> Path:
-    """The previous release out of the package that `packaging/previous` builds; its place for PYTHONPATH."""
-    subprocess.run([ROOT / "packaging" / "previous"], check=True)
-    subprocess.run(["dpkg-deb", "--extract", next((ROOT / "dist" / "previous").glob("*.deb")), folder], check=True)
+def previous_release(folder: Path, commit: str = recordings.PREVIOUS) -> Path:
+    """Unpack the package of an earlier release, and return its place for PYTHONPATH."""
+    subprocess.run(["dpkg-deb", "--extract", recordings.package(commit), folder], check=True)
     (folder / "farmd").symlink_to(next(folder.glob("usr/lib/farmd/lib/*/site-packages/farmd")))
     return folder
 

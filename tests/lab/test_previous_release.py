@@ -12,15 +12,19 @@ import pytest
 from tests.lab.builds import ROOT, has_heir, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import traffic
+from tests.released import recordings
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
 
 NODES = ["node1", "node2", "node3"]
 
 
-def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(make_farm: MakeFarm, tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", recordings.UPGRADABLE)
+def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(
+    make_farm: MakeFarm, tmp_path: Path, commit: str
+) -> None:
     """Old engines watch the first two failovers."""
-    with started_from(previous_release(tmp_path)):
+    with started_from(previous_release(tmp_path, commit)):
         farm = make_farm()
     with traffic(farm) as running:
         for node in NODES:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The recording of the previous release."""
+"""The recordings of earlier releases."""
 
 from __future__ import annotations
 
@@ -8,6 +8,6 @@ import pytest
 from tests.released import recordings
 
 
-@pytest.fixture(scope="session")
-def recorded(tmp_path_factory):
-    return recordings.unpack(recordings.PREVIOUS, tmp_path_factory.mktemp("recorded"))
+@pytest.fixture(scope="session", params=recordings.UPGRADABLE)
+def recorded(request, tmp_path_factory):
+    return recordings.unpack(request.param, tmp_path_factory.mktemp("recorded"))

@@ -44,6 +44,15 @@ def _wait_healthy(lab: Lab) -> None:
     Farm(lab).wait("no node has a problem", is_healthy, seconds=120)
 
 
+def _publish_twice(lab: Lab) -> None:
+    for node in database.NODES:
+        must(lab, node, "mkdir", "/srv/site")
+    share = """printf '\n[[shared]]\npath = "/srv/site"\n' >>/etc/farmd/farm.toml; farmctl apply"""
+    must(lab, "node1", "sh", "-ec", share)
+    for text in ("first", "second"):
+        must(lab, "node1", "sh", "-ec", f"echo {text} >/srv/site/page; farmctl sync -m {text}")
+
+
 def record(lab: Lab, package: Path, folder: Path) -> None:
     database.form_farm(lab, package)
     token = json.loads(must(lab, "node1", "farmctl", "--json", "user", "token", "probe"))["data"]["token"]
@@ -53,6 +62,7 @@ def record(lab: Lab, package: Path, folder: Path) -> None:
     _wait_healthy(lab)
     _write_answers(lab, folder / "answers/farm.json", has_database=False)
 
+    _publish_twice(lab)
     database.add_database(lab)
     for node in database.PAIR:
         must(lab, node, "farmctl", "module", "swap", "db")
@@ -64,7 +74,9 @@ def record(lab: Lab, package: Path, folder: Path) -> None:
     must(lab, "node1", "farmctl", "backup", "/var/tmp/backup.json")
     (folder / "backup.json").write_bytes(lab.server("node1").path("/var/tmp/backup.json").read_bytes())
     for node in database.PAIR:
-        pack = "tar -cf /var/tmp/files.tar --one-file-system --exclude='db/copy/*' -C / etc/farmd var/lib/farmd"
+        pack = (
+            "tar -cf /var/tmp/files.tar --one-file-system --exclude='db/copy/*' -C / etc/farmd var/lib/farmd srv/site"
+        )
         pack += " || [ $? = 1 ]"  # A file has changed meanwhile.
         must(lab, node, "sh", "-c", pack)
         (folder / node).mkdir()

@@ -6,6 +6,7 @@
     backup.json              `farmctl backup`
     token                    of the account `probe`
     NODE/etc, NODE/var       the server's files
+    NODE/srv/site            since format 3: a shared path, published twice
 
 The keys in it are those of a lab that is gone.
 """
@@ -18,9 +19,17 @@ from collections.abc import Iterator
 from pathlib import Path
 
 FOLDER = Path(__file__).with_name("recorded")
-PREVIOUS = "80bd2e1d"
+FORMAT_2 = "80bd2e1d"
+PREVIOUS = "f4aa1ade"
+UPGRADABLE = (FORMAT_2, PREVIOUS)
+"""The releases whose clusters are upgraded while they serve."""
 _NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}
 """Objects whose keys are data."""
+
+
+def package(commit: str = PREVIOUS) -> Path:
+    """Return the .deb of a release, built from its commit if it is not there."""
+    return Path(subprocess.check_output([FOLDER.parents[2] / "packaging/previous", commit], text=True).splitlines()[-1])
 
 
 def unpack(name: str, folder: Path, *options: str) -> Path:

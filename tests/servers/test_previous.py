@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of the previous release is upgraded while PostgreSQL serves, fails over, and goes back.
+"""A cluster of format 2 is upgraded while PostgreSQL serves, fails over, and goes back.
 
+`tests/acceptance` upgrades the latest release.
 The tests with the fixture `lab` are the steps of one story, in their order.
 """
 
@@ -42,13 +43,12 @@ for place in ("etcd://127.0.0.1:2379", "https://127.0.0.1/bucket"):  # Nothing c
 
 @pytest.fixture(scope="module")
 def previous() -> Path:
-    """The previous release, as `packaging/previous` built it."""
-    return next((ROOT / "dist" / "previous").glob("*.deb"))
+    return recordings.package(recordings.FORMAT_2)
 
 
 @pytest.fixture(scope="module")
 def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return recordings.unpack(recordings.PREVIOUS, tmp_path_factory.mktemp("recorded"))
+    return recordings.unpack(recordings.FORMAT_2, tmp_path_factory.mktemp("recorded"))
 
 
 @pytest.fixture(scope="module")

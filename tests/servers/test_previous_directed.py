@@ -21,15 +21,16 @@ from tests.lab.builds import ROOT, upgrade
 from tests.lab.conftest import MakeFarm, module_farm  # noqa: F401 - a fixture
 from tests.lab.test_delivery import change_in_order, counted
 from tests.lab.test_faults import NODES
+from tests.released import recordings
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The modules of the previous release, as `packaging/previous` built it."""
+    """The modules of the last release that does not mark the frames which it sends on."""
     folder = tmp_path_factory.mktemp("previous")
-    subprocess.run(["dpkg-deb", "--extract", next((ROOT / "dist" / "previous").glob("*.deb")), folder], check=True)
+    subprocess.run(["dpkg-deb", "--extract", recordings.package(recordings.FORMAT_2), folder], check=True)
     return next(folder.glob("usr/lib/farmd/lib/*/site-packages"))
 
 

@@ -19,6 +19,7 @@ from farmd.lab import load
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
+from tests.released import recordings
 from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks
 from tests.servers.installing import NODES, assert_served_by, form, must
@@ -298,9 +299,9 @@ def begins_with(file, text):
     return False
 
 
-def test_beside_the_previous_release_nothing_is_shared_and_both_serve(make_servers, package):
+def test_beside_a_release_without_shared_paths_nothing_is_shared_and_both_serve(make_servers, package):
     lab = make_servers(len(NODES), clients=1)
-    previous = next((ROOT / "dist/previous").glob("*.deb"))
+    previous = recordings.package(recordings.FORMAT_2)
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda node: lab.server(node).install(previous), NODES))
     form(lab)
