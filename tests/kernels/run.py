@@ -2,7 +2,7 @@
 """Packet tests under another kernel: Debian's own, in QEMU, on this machine's files.
 
 `python -m tests.kernels.run` runs those in which kernels may differ, `--all` every one. The kernel is the one that
-Debian's package `linux-image-amd64` stands for (6.1 on Debian 12, 6.12 on 13). It is unpacked, not installed.
+`linux-image-amd64` stands for in the release that `--debian` names (6.1 in 12, 6.12 in 13). It is not installed.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -22,6 +23,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from farmd.lab import serverdisk
+from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
 from tests.kernels.image import archive, closure
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -30,9 +33,8 @@ _NFTABLES = ("crc32c_generic", "nft_chain_nat", "nft_nat", "nft_flow_offload", "
 """The first must be loaded before the others, which do not name it."""
 MODULES = (
     "virtio_pci", "9pnet_virtio", "9p", "overlay", "veth", "macvlan", "sch_ingress", "cls_bpf", "cls_u32", *_NFTABLES,
-    "nf_conntrack_netlink", "bonding", "loop", "ext4", "fuse",
+    "nf_conntrack_netlink", "bonding", "loop", "ext4", "fuse", "virtio_blk", "tcp_diag", "udp_diag",
 )  # fmt: skip
-PACKAGE = "linux-image-amd64"
 WANTED = (
     "boot/vmlinuz-*",
     "lib/modules/*/modules.builtin",
@@ -40,6 +42,15 @@ WANTED = (
     *(f"lib/modules/*/kernel/drivers/{each}/*" for each in ("virtio", "net", "block")),
 )
 """What a guest needs of the package."""
+# With that release's own apt. Debian 13 has the modules below /usr.
+_FETCH = """
+target=$1
+shift
+cp /etc/resolv.conf "$root/etc/resolv.conf"
+chroot "$root" apt-get -q update
+chroot "$root" sh -ec 'apt-get -q download $(apt-cache depends linux-image-amd64 | sed -n "s/.*Depends: //p")'
+dpkg-deb --fsys-tarfile "$root"/linux-image-*.deb | tar -x -C "$target" --transform s,^./usr/,./, --wildcards "$@"
+"""
 
 GUESTS_ONLY = ("tests/kernels/flowtable.py", "tests/kernels/bond.py", "tests/kernels/image_growth.py")
 TESTS = (
@@ -92,39 +103,23 @@ class Result:
     seconds: float
 
 
-def find_kernel(folder: Path = FOLDER) -> Kernel:
-    """The kernel that is unpacked in `folder`; fetches the package if there is none. Raises CannotRunError."""
+def find_kernel(debian: int = DEFAULT_DEBIAN) -> Kernel:
+    """Return the kernel of a release of Debian, fetched and unpacked if it is not there. Raises CannotRunError."""
     if platform.machine() != "x86_64":
         raise CannotRunError("the other kernel is one for x86_64; run this on such a machine")
-    unpacked = folder / "root"
+    unpacked = FOLDER / f"debian{debian}"
     if not all(any(unpacked.glob(pattern)) for pattern in WANTED):
-        folder.mkdir(parents=True, exist_ok=True)
-        for old in folder.glob("linux-image-*.deb"):
-            old.unlink()
-        _run(["apt-get", "-q", "download", _package()], folder)
-        (package,) = folder.glob("linux-image-*.deb")
-        # Only what a guest needs, and in place when it is whole.
-        part = folder / "part"
-        shutil.rmtree(part, ignore_errors=True)
-        part.mkdir()
-        # Debian 13 has the modules below /usr.
-        unpack = "dpkg-deb --fsys-tarfile {} | tar --extract --directory {} --transform s,^./usr/,./, --wildcards {}"
-        wanted = shlex.join(f"*/{pattern}" for pattern in WANTED)
-        _run(["bash", "-o", "pipefail", "-c", unpack.format(package.name, part.name, wanted)], folder)
-        package.unlink()
-        shutil.rmtree(unpacked, ignore_errors=True)
-        part.rename(unpacked)
+        FOLDER.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=FOLDER) as scratch:
+            disk = Path(scratch, "disk.img")
+            part = Path(scratch, "part")
+            part.mkdir()
+            serverdisk.copy(serverdisk.disk((), print, debian), disk)
+            serverdisk.change(disk, _FETCH, [str(part), *(f"*/{pattern}" for pattern in WANTED)])
+            shutil.rmtree(unpacked, ignore_errors=True)
+            part.rename(unpacked)
     image = max(unpacked.glob("boot/vmlinuz-*"))
     return Kernel(image, unpacked / "lib" / "modules" / image.name.removeprefix("vmlinuz-"))
-
-
-def _package() -> str:
-    """The package that the distribution's name for its kernel stands for."""
-    listed = _run(["apt-cache", "depends", PACKAGE], FOLDER)
-    found = re.search(r"Depends: (linux-image-\S+)", listed)
-    if found is None:
-        raise CannotRunError(f"apt knows no kernel: run `apt-get update` and see `apt-cache depends {PACKAGE}`")
-    return found[1]
 
 
 def run_in_guest(
@@ -132,18 +127,21 @@ def run_in_guest(
     command: str,
     *,
     modules: Sequence[str] = MODULES,
+    disk: Path | None = None,
     accelerator: str = "tcg",
     limit_s: float = LIMIT_S,
     show: Callable[[str], object] = lambda _: None,
 ) -> Result:
     """Run a shell command in the project's folder under `kernel`. `show` gets each line as soon as the guest has
-    written it. Raises CannotRunError."""
+    written it. The image `disk` is its /dev/vda. Raises CannotRunError."""
     emulator = shutil.which("qemu-system-x86_64")
     if emulator is None:
         raise CannotRunError("QEMU is missing: make setup, or apt-get install qemu-system-x86")
-    init, initrd = FOLDER / "init", FOLDER / f"initrd-{os.getpid()}"
+    init = FOLDER / f"init-{os.getpid()}"
+    initrd = FOLDER / f"initrd-{os.getpid()}"
     _run(["cc", "-static", "-O1", "-Wall", "-Wextra", "-Werror", "-o", str(init), f"{ROOT}/tests/kernels/init.c"], ROOT)
     initrd.write_bytes(archive(init, closure(kernel.modules, modules), command))
+    init.unlink()
     cpus = min(2, len(os.sched_getaffinity(0)))
     machine = [emulator, "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"]
     machine += ["-m", "2048", "-smp", str(cpus)]
@@ -151,6 +149,8 @@ def run_in_guest(
     # On a busy machine the emulated timer is too late for the kernel's check of it.
     machine += ["-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off farm.folder={ROOT}"]
     machine += ["-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"]
+    if disk is not None:
+        machine += ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe"]
     began = time.monotonic()
     try:
         console = _follow(machine, limit_s, show)
@@ -209,12 +209,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--all", action="store_true", help="every packet test: hours, if the processor is emulated")
     parser.add_argument("--accelerator", default="tcg", choices=["kvm", "tcg"], help="kvm is faster where it works")
+    parser.add_argument("--debian", type=int, default=DEFAULT_DEBIAN, choices=SUITES, help="whose kernel")
     chosen = parser.parse_args()
     tests, limit_s = (EVERYTHING, LIMIT_ALL_S) if chosen.all else (TESTS, LIMIT_S)
     try:
         prepare(tests)
         result = run_in_guest(
-            find_kernel(),
+            find_kernel(chosen.debian),
             pytest_command(tests),
             accelerator=chosen.accelerator,
             limit_s=limit_s,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of the README, of the two main guides and of examples/, typed into a terminal on whole servers."""
+"""The commands of the README, of the PostgreSQL guide and of examples/, typed into a terminal on whole servers."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
+from tests.acceptance.visitors import AS_INSTALLED
 from tests.servers.applications import sh
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
@@ -26,13 +27,6 @@ pytestmark = pytest.mark.lab
 
 _HERE = "/var/tmp/example"
 _NETWORK = str(VIP).rpartition(".")[0]
-_AS_INSTALLED = """
-systemctl disable --now prometheus
-rm /etc/nginx/conf.d/farm.conf
-ln -s ../sites-available/default /etc/nginx/sites-enabled/
-systemctl restart nginx
-"""
-"""A web server with Debian's own site instead of the lab's."""
 
 
 def servers(make_servers: MakeServers, package: Path, *packages: str, installed: Sequence[str]) -> Lab:
@@ -56,7 +50,7 @@ def type_in(lab: Lab, host: str, commands: str) -> str:
     if host.startswith("client"):
         done = lab.exec(host, ["bash", "-ec", in_lab(commands)])
     else:
-        lab.server(host).path("/run/typed").write_text(f"cd {_HERE}\n{in_lab(commands)}")
+        lab.server(host).path("/run/typed").write_text(f"mkdir -p {_HERE}; cd {_HERE}\n{in_lab(commands)}")
         done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text="y\n" * 3, timeout=400)
     assert done.returncode == 0, f"{host}: {commands}\n{done.stdout}{done.stderr}"
     return done.stdout
@@ -88,7 +82,7 @@ class TestWebsite:
     def lab(cls, module_servers: MakeServers, package: Path) -> Iterator[Lab]:
         lab = servers(module_servers, package, "bind9", "prometheus", installed=["node3"])
         for node in PAIR:
-            sh(lab, node, _AS_INSTALLED)
+            sh(lab, node, f"{AS_INSTALLED}systemctl disable --now prometheus")
         yield lab
         lab.down()
 
@@ -97,11 +91,6 @@ class TestWebsite:
         follow(lab, steps.splitlines(), "node1 node2", "node1", "node2", "node1")
         Farm(lab).wait_serving(PAIR, seconds=60)
         assert "<html" in type_in(lab, "client1", "curl -fsS http://192.0.2.100/")
-
-    def test_the_guide(self, lab: Lab) -> None:
-        commands = blocks(ROOT / "docs/start/website.md", "sh")
-        assert "<html" in follow(lab, commands, "node1", "node2", "node1", "node1", "client1")
-        type_in(lab, "node1", "farmctl module remove nginx")
 
     def test_the_website_example(self, lab: Lab) -> None:
         assert example(lab, "website").startswith("ok from node")

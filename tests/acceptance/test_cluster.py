@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The life of one cluster of whole servers, which begins on the previous release. The tests are its steps, in order.
+
+Visitors read the website and clients commit to PostgreSQL through every step. No visitor may fail unless the step says
+so, and no commit may ever be lost.
+"""
+
+import json
+import shutil
+from contextlib import contextmanager
+
+import pytest
+
+from farmd.lab.farm import Farm
+from farmd.lab.plan import VIP
+from tests.acceptance.visitors import AS_INSTALLED, Visitors
+from tests.browser.conftest import Person, chromium_of
+from tests.released import recordings
+from tests.servers import database
+from tests.servers.database import NODES
+from tests.servers.installing import must
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+
+PAGE = "/var/www/html/index.html"
+SECOND_VIP = VIP + 1
+FLOATING_VIP = VIP + 2
+SECOND_SITE = f"""
+[[vip]]
+address = "{SECOND_VIP}"
+
+[[rule]]
+name = "second"
+vip = "{SECOND_VIP}"
+protocol = "tcp"
+port = 80
+"""
+FLOATING = f"""
+mode = "light"
+floating = true
+priorities = {{ node3 = 150, node2 = 120, node1 = 100 }}
+failback = true
+
+[[vip]]
+address = "{FLOATING_VIP}"
+
+[[check]]
+command = "test ! -e /run/out-of-order"
+interval = "1s"
+"""
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers):
+    # With 40 addresses, each of three nodes has a visitor whatever the cluster's key.
+    lab = module_servers(len(NODES), clients=1, client_addresses=40, packages=database.PACKAGES)
+    for node in NODES:
+        must(lab, node, f"{AS_INSTALLED}echo first >{PAGE}")
+    database.protect(lab, recordings.package())
+    must(lab, "node1", f"farmctl module add nginx --vip {VIP} --yes; farmctl sync --accept overwrite")
+    wait_healthy(lab)
+    return lab
+
+
+@pytest.fixture(scope="module")
+def visitors(lab):
+    with Visitors(lab, VIP) as visitors:
+        yield visitors
+
+
+@pytest.fixture(autouse=True)
+def commits(lab, visitors, tmp_path):
+    """Judges each step by both kinds of clients."""
+    with database.committing_clients(lab, tmp_path) as commits:
+        yield commits
+        visitors.wait_served_by(NODES)
+    assert visitors.take_failed() == []
+
+
+def wait_healthy(lab):
+    for node in NODES:
+        must(lab, node, "farmctl status --wait")
+
+
+def runs_of_postgresql(commits):
+    return len({commit.server for commit in commits.seen()})
+
+
+def test_an_upgrade_costs_the_database_one_switchover_and_the_website_nothing(lab, package, visitors, commits):
+    shutil.copy(package, lab.server("node1").path("/var/tmp"))
+
+    must(lab, "node1", f"farmctl upgrade /var/tmp/{package.name}")
+
+    for node in NODES:
+        assert package.name.split("_")[1] in must(lab, node, "farmctl version")
+    database.goes_on(lab, commits)
+    assert runs_of_postgresql(commits) == 2
+    assert {visit.error or visit.page for visit in visitors.take()} == {"first"}
+    wait_healthy(lab)
+
+
+def test_a_publication_reaches_all_visitors_and_so_does_its_rollback(lab, visitors):
+    """The rollback opens a version that the previous release has stored."""
+    must(lab, "node2", f"echo second >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
+    assert visitors.pages() == {"second"}
+
+    must(lab, "node3", "farmctl sync rollback")
+    assert visitors.pages() == {"first"}
+
+
+def test_an_apply_serves_a_new_vip_on_all_nodes_and_leaves_the_database_running(lab, commits):
+    file = lab.server("node3").path("/etc/farmd/farm.toml")
+    file.write_text(file.read_text() + SECOND_SITE)
+
+    must(lab, "node3", "farmctl apply")
+
+    with Visitors(lab, SECOND_VIP) as others:
+        others.wait_served_by(NODES)
+        assert others.pages() == {"first"}
+    assert runs_of_postgresql(commits) == 1
+
+
+def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_the_new_site(lab, visitors, commits):
+    primary = database.primary(lab)
+    wait_healthy(lab)
+
+    database.lose_power(lab, primary)
+
+    Farm(lab).wait("the standby commits", lambda: runs_of_postgresql(commits) == 2, seconds=90)
+    visitors.wait_served_by(set(NODES) - {primary})
+    assert len(visitors.take_failed()) <= 1, "only the visitor that the dead node had accepted may fail"
+    must(lab, "node3", f"echo third >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
+    assert visitors.take_failed() == []
+
+    database.get_power(lab, primary)
+
+    visitors.wait_served_by(NODES)
+    assert {visit.error or visit.page for visit in visitors.take()} == {"third"}
+    database.in_order(lab, database.other(primary))
+    must(lab, database.other(primary), "farmctl switchover db")
+    Farm(lab).wait("the returned node commits", lambda: runs_of_postgresql(commits) == 3, seconds=90)
+    wait_healthy(lab)
+
+
+def test_a_floating_vip_leaves_a_node_whose_check_fails_and_comes_back(lab):
+    must(lab, "node1", "mkdir /root/front")
+    lab.server("node1").path("/root/front/module.toml").write_text(FLOATING)
+
+    must(lab, "node1", "farmctl module add /root/front --yes")
+
+    with Visitors(lab, FLOATING_VIP) as others:
+        others.wait_served_by(["node3"])
+        must(lab, "node3", "touch /run/out-of-order")
+        others.wait_served_by(["node2"])
+        must(lab, "node3", "rm /run/out-of-order")
+        others.wait_served_by(["node3"])
+
+
+def test_a_drain_in_the_console_moves_the_visitors(lab, visitors, tmp_path):
+    password = json.loads(database.must(lab, "node1", "farmctl", "--json", "user", "add", "ops"))["data"]["password"]
+    with contextmanager(chromium_of)(Farm(lab), tmp_path) as browser:
+        person = Person(browser, Farm(lab), "ops", password)
+        person.reads("Votes present: 3 of 3")
+        person.go("/modules/db")
+        person.reads("The data is safe on two nodes")
+
+        person.go("/nodes/node3")
+        person.page.get_by_role("link", name="Drain").click()
+        person.page.get_by_role("button", name="Drain").click()
+        person.reads("node3 has no clients")
+        visitors.wait_served_by(["node1", "node2"])
+
+        person.page.get_by_role("link", name="Undrain").first.click()
+        person.page.get_by_role("button", name="Undrain").click()
+        visitors.wait_served_by(NODES)
+        person.close()
