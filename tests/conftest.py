@@ -40,6 +40,34 @@ def pytest_collection():
         gc.enable()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--rotate", type=int, metavar="SEED", help="run only this seed's cases of each fault matrix")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep only some cases of each test that is marked `rotates(count)`. Successive seeds go through all of them.
+
+    With `by`, only that parameter rotates.
+    """
+    seed = config.getoption("--rotate")
+    if seed is None:
+        return
+    matrices = {}
+    for item in items:
+        if mark := item.get_closest_marker("rotates"):
+            case = item.callspec.params[mark.kwargs["by"]] if mark.kwargs else item.nodeid
+            matrix = matrices.setdefault((item.nodeid.partition("[")[0], *mark.args), {})
+            matrix.setdefault(case, []).append(item)
+    resting = []
+    for (_, count), matrix in matrices.items():
+        for number, tests in enumerate(matrix.values()):
+            if (number - seed * count) % len(matrix) >= count:
+                resting += tests
+    config.hook.pytest_deselected(items=resting)
+    items[:] = [item for item in items if item not in resting]
+
+
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Fails a test that needs root or BPF where there is none, with one sentence."""
     needs_root = any(item.get_closest_marker(name) for name in ("root", "lab"))

@@ -161,6 +161,7 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
 
 
 @pytest.mark.parametrize(("delivery", "flag"), [("flood", "flood"), ("multicast", "mcast_flood")])
+@pytest.mark.rotates(1)
 def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
     make_farm: MakeFarm, delivery: str, flag: str
 ) -> None:

@@ -99,6 +99,7 @@ def test_the_farm_serves(farm: Farm) -> None:
             assert counted(farm, node, "drop-hop-limit") == counted(farm, node, "drop-mac-unknown") == 0
 
 
+@pytest.mark.rotates(1)
 def test_planned_changes_reset_nothing(farm: Farm) -> None:
     change_in_order(farm)
 
@@ -133,12 +134,14 @@ def change_in_order(farm: Farm) -> None:
         assert running.tally().since(before).whole
 
 
+@pytest.mark.rotates(1)
 def test_link_loss(farm: Farm) -> None:
     with traffic(farm) as running:
         survive(running, "node3", farm.lab.link_down)
         come_back(running, "node3", farm.lab.link_up)
 
 
+@pytest.mark.rotates(1)
 def test_a_killed_daemon_under_load_is_noticed_by_nobody(farm: Farm) -> None:
     with traffic(farm) as running:
         before, view = running.tally(), farm.status("node1")["view"]

@@ -39,6 +39,7 @@ def test_every_promise_holds() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("after_s", [0.5, 8.0])
+@pytest.mark.rotates(1)
 def test_it_leaves_nothing_when_stopped(number: signal.Signals, after_s: float) -> None:
     with subprocess.Popen(DEMO, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
         assert demo.stdout is not None

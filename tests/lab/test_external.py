@@ -129,6 +129,7 @@ def test_a_drain_waits_for_the_last_connection(balanced: Farm) -> None:
         ),
     ],
 )
+@pytest.mark.rotates(1)
 def test_a_node_that_cannot_prove_its_right_is_out(
     balanced: Farm, harm: Callable[[object], None], heal: Callable[[object], None], why: str
 ) -> None:

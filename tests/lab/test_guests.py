@@ -60,6 +60,7 @@ def who_answers(guest: Namespace, address: Address) -> set[str]:
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
+@pytest.mark.rotates(1)
 def test_a_container_on_a_macvlan_is_served_from_every_address(make_farm: MakeFarm, guest, delivery: Delivery) -> None:
     farm = make_farm(delivery=delivery)
     ip(farm, "node1", f"link add link eth0 name lan netns {guest.id} type macvlan mode bridge")
@@ -77,6 +78,7 @@ def test_a_container_on_a_macvlan_is_served_from_every_address(make_farm: MakeFa
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
+@pytest.mark.rotates(1)
 def test_a_guest_on_a_bridge_is_served_from_every_address(make_farm: MakeFarm, guest, delivery: Delivery) -> None:
     farm = make_farm(delivery=delivery)
     move_to_a_bridge(farm, "node1")

@@ -103,6 +103,7 @@ def test_a_failure_on_the_way_up_leaves_nothing(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("after_s", [0.02, 0.06, 0.12, 0.3])
+@pytest.mark.rotates(1)
 def test_down_clears_what_a_killed_builder_left(after_s: float) -> None:
     lab = Lab(LabPlan(lab_name(), nodes=3, clients=2))
     code = BUILD.format(name=lab.plan.name)

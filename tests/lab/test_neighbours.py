@@ -43,6 +43,7 @@ def believe(farm: Farm, client: str, vip: Address | str, mac: bytes) -> None:
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
+@pytest.mark.rotates(1)
 def test_a_farm_that_starts_takes_its_vips_over(make_farm: MakeFarm, delivery: Delivery) -> None:
     """One client knows the VIPs at a server that is gone, the other at one that is a node of the farm now."""
     farm = make_farm(delivery=delivery)

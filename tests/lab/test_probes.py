@@ -116,6 +116,7 @@ def wait_given_away(farm: Farm, node: str, code: str) -> None:
         ("node1", "udp dport 514 drop"),
     ],
 )
+@pytest.mark.rotates(1)
 def test_a_node_behind_a_firewall_gives_its_clients_away(farm: Farm, node: str, rule: str) -> None:
     with firewall(farm, [node], rule):
         wait_given_away(farm, node, "port-closed")
@@ -165,6 +166,7 @@ def test_ports_that_are_opened_on_demand_move_nobody(farm: Farm) -> None:
 
 
 @pytest.mark.parametrize("closed", [NODES, ["node2"]])
+@pytest.mark.rotates(1)
 def test_two_nodes_stay_one_cluster_behind_a_closed_heartbeat_port(farm: Farm, closed: list[str]) -> None:
     def warned() -> list[str]:
         problems = {node: farm.status(node)["problems"] for node in NODES}

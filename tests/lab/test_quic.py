@@ -238,6 +238,7 @@ def test_a_handshake_ends_where_it_began(make_farm: MakeFarm, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
+@pytest.mark.rotates(1)
 def test_sessions_stay_through_a_drain_and_a_return(make_farm: MakeFarm, tmp_path: Path, delivery: Delivery) -> None:
     farm = make_farm(delivery=delivery)
     api = farm.lab.api("node1")

@@ -69,6 +69,7 @@ def nobody_notices(farm: Farm, *, moves: bool = False) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("what", CHANGES)
+@pytest.mark.rotates(2)
 def test_nobody_notices_a_reload_of(farm: Farm, what: str) -> None:
     rewrite(farm, NODES, CHANGES[what])
     with nobody_notices(farm):

@@ -103,6 +103,7 @@ def test_farmctl_publishes_refuses_and_rolls_back_and_moves_no_client(farm):
 
 
 @pytest.mark.parametrize("absence", ["cable", "crash", "leave"])
+@pytest.mark.rotates(1)
 def test_a_node_that_was_away_answers_no_client_until_it_has_the_version(farm, absence):
     lab, refuses = farm.lab, home(farm, "node3") / "site.refuses"
     farm.wait_serving(NODES)

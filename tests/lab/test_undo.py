@@ -52,6 +52,7 @@ def problems(farm: Farm, node: str) -> str:
 
 
 @pytest.mark.parametrize(("count", "fault"), [(3, full_disk), (2, dead_farmd)])
+@pytest.mark.rotates(1)
 def test_the_undo_goes_on_without_a_node_that_cannot_follow(
     make_farm: MakeFarm, count: int, fault: Callable[[Farm], AbstractContextManager[None]]
 ) -> None:

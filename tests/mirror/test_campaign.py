@@ -34,6 +34,7 @@ def run(part: Part, control: bool = False) -> Tally:
 
 
 @pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.rotates(2)
 def test_no_acknowledged_commit_is_lost(database: str) -> None:
     least = len(KINDS) if database in ("sqlite", "postgresql") else 0
     tally = run(Part(1, database, max(KILLS, least), SEED))

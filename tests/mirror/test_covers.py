@@ -166,6 +166,7 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
 
 
 @pytest.mark.parametrize("how", ["by hand", "stopped", "no real boot", "running"])
+@pytest.mark.rotates(1)
 def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str) -> None:
     """Only the boot of a server whose mirror was running needs no comparison."""
     plan = "log" if how == "running" else "compare"
@@ -440,6 +441,7 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
 
 
 @pytest.mark.parametrize("instead", ["nothing", "a link", "an empty folder"])
+@pytest.mark.rotates(1)
 def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out(instead: str) -> None:
     with TwoNodes("mcm", second="tmpfs", below="pg") as nodes:
         one, two = nodes.nodes
@@ -516,6 +518,7 @@ def _other_disk(over: Path) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("above", ["", "..", "../.."])
+@pytest.mark.rotates(1)
 def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: str) -> None:
     """An administrator moves the database to a larger disk, and mounts that at the directory or above it."""
     with TwoNodes("mch", second="tmpfs", below="pg") as nodes:

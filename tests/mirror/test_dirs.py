@@ -204,6 +204,7 @@ def _never_some_for_long(node: MirrorNode, pid: int) -> None:
 
 
 @pytest.mark.parametrize("who", ["agent", "data path", "both"])
+@pytest.mark.rotates(1)
 def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> None:
     with TwoNodes("mdk", second="ext4") as nodes:
         one, two = nodes.nodes

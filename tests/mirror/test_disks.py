@@ -91,6 +91,7 @@ def kill_receiver(node: MirrorNode) -> None:
 
 
 @pytest.mark.parametrize("how", ["receiver killed", "stopped", "killed", "killed, and all is compared"])
+@pytest.mark.rotates(1)
 def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str) -> None:
     with TwoNodes("eif", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes

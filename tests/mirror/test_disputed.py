@@ -26,6 +26,7 @@ def dispute(nodes: TwoNodes) -> None:
 
 
 @pytest.mark.parametrize("mishap", ["uncovered", "secondary dies", "primary dies"])
+@pytest.mark.rotates(1)
 def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str) -> None:
     with TwoNodes("dsp") as nodes:
         one, two = nodes.nodes

@@ -41,6 +41,7 @@ def _pair() -> Iterator[Pair]:
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("MIRROR_SEEDS", "6"))))
 @pytest.mark.parametrize("ack", ["strict", "barrier"])
+@pytest.mark.rotates(4)
 def test_random_operations_go_as_on_a_plain_directory(seed: int, ack: str) -> None:
     with Pair(ack=ack) as pair:
         pair.join()

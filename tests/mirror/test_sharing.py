@@ -119,6 +119,7 @@ def snapshot_events(node: MirrorNode) -> list[str]:
 
 
 @pytest.mark.parametrize(("disk", "gives_up"), [(Xfs, False), (Xfs, True), (Btrfs, False), (Subvolume, False)])
+@pytest.mark.rotates(2)
 def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk], gives_up: bool) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
@@ -129,6 +130,7 @@ def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[
 
 
 @pytest.mark.parametrize("harm", ["rm -r $0/*", "rm -r $0", "printf x | dd of=$0/table3 conv=notrunc"])
+@pytest.mark.rotates(1)
 def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> None:
     with TwoNodes("eds", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two

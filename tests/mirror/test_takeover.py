@@ -120,6 +120,7 @@ def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
 
 
 @pytest.mark.parametrize(("verb", "code"), [("demote", 8), ("swap", 8), ("stop", 0)])
+@pytest.mark.rotates(1)
 def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Path, verb: str, code: int) -> None:
     lines = f"from farmd.mirror.node.replication import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("msr") as nodes, ThreadPoolExecutor() as people:

@@ -147,6 +147,7 @@ WHO += ["the secondary node", "the secondary's process", "the secondary's confin
 
 
 @pytest.mark.parametrize("who", WHO)
+@pytest.mark.rotates(2)
 def test_killed_in_the_middle_of_a_repair_it_is_never_worse_and_ends_equal(who: str) -> None:
     with TwoNodes("vkr", freeze_s=PATIENT) as nodes:
         for path in names(nodes.one.data):

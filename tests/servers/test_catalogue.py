@@ -74,6 +74,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 @pytest.mark.parametrize("ready", READY, ids=lambda one: one.name)
+@pytest.mark.rotates(2)
 def test_its_clients_are_served_whatever_happens_to_it(lab: Lab, ready: Ready) -> None:
     name, port = ready.name, ready.port
     ctl(lab, "node1", "module", "add", *ready.words.split(), "--vip", str(VIP), "--yes")

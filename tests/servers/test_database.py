@@ -33,6 +33,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 @pytest.mark.parametrize("harm", HARMS)
+@pytest.mark.rotates(5)
 def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
     Campaign(lab, tmp_path).turns([harm])
 

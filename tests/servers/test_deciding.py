@@ -263,6 +263,7 @@ def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
 
 @pytest.mark.parametrize("harm", [without_power, without_cable])
 @pytest.mark.parametrize("vote", ["etcd", "file", "witness"])
+@pytest.mark.rotates(2)
 def test_with_a_third_vote_the_secondary_takes_over(lab: Lab, tmp_path: Path, vote: str, harm: Harm) -> None:
     node = choose(lab, vote)
     with counting(lab, tmp_path) as told, harm(lab, node):

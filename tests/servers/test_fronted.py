@@ -123,6 +123,7 @@ def test_haproxy_follows_the_primary(lab: Lab, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", ["cable", "frozen-reads"])
+@pytest.mark.rotates(1)
 def test_haproxy_leaves_a_primary_that_runs_on(lab: Lab, tmp_path: Path, harm: str) -> None:
     with watching_health(lab) as said_yes:
         (turn,) = Campaign(lab, tmp_path).turns([harm])

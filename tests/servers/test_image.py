@@ -40,6 +40,7 @@ def test_the_data_of_before_are_in_the_image(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("harm", ["power", "trial", "frozen-reads", "cable", "swap", "mirror", "both"])
+@pytest.mark.rotates(2)
 def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
     Campaign(lab, tmp_path).turns([harm])
 

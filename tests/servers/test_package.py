@@ -106,6 +106,7 @@ def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
     [FARM_TOML.replace('"web"', '"wbe"'), f'{FARM_TOML}[node]\ninterfaces = ["eht0"]\n', ""],
     ids=["name", "interface", "empty"],
 )
+@pytest.mark.rotates(1)
 def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo: str) -> None:
     server = lab.server("node1")
     Farm(lab).wait_serving(NODES, seconds=120)

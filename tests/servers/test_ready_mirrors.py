@@ -144,6 +144,7 @@ def boot_sector(folder: Path) -> bytes:
 
 
 @pytest.mark.parametrize("harm", HARMS)
+@pytest.mark.rotates(1)
 def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
     # farmd sees that an application hangs only if it has a question for it.
     victims = Victims(lab, {"mariadb": UNITS["mariadb"]} if harm == "hung" else UNITS)

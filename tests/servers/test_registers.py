@@ -23,6 +23,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 @pytest.mark.parametrize("also", ["node3", "node4"])
+@pytest.mark.rotates(1)
 def test_the_database_fails_over_while_a_third_server_is_off(lab: Lab, tmp_path: Path, also: str) -> None:
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:

@@ -196,6 +196,7 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
 
 
 @pytest.mark.parametrize("one", DATABASES, ids=lambda one: one.name)
+@pytest.mark.rotates(1)
 def test_a_database_is_started_again_and_handed_over(lab: Lab, one: Database) -> None:
     wait_answer(lab, one)
     sh(lab, "node1", f"systemctl kill --signal=KILL {one.service}")

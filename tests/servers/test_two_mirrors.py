@@ -61,6 +61,7 @@ def has_both(lab: Lab, node: str) -> bool:
 
 
 @pytest.mark.parametrize("way_back_s", [0, 0.1, 0.3, 0.6, None])
+@pytest.mark.rotates(2)
 def test_both_are_served_when_only_the_way_between_the_servers_breaks(
     crossed: Lab, way_back_s: float | None, tmp_path: Path
 ) -> None:

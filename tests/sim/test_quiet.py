@@ -37,6 +37,7 @@ def with_few_voters(seed: int) -> Farm:
     return replace(draw_farm(seed), nodes=random.Random(seed).choice((5, 6, 7)), voters=3)
 
 
+@pytest.mark.rotates(5)
 @pytest.mark.parametrize("batch", batches(25))
 def test_storms_on_farms_with_few_voters(batch: int) -> None:
     for seed in range(batch * BATCH, (batch + 1) * BATCH):

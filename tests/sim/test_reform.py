@@ -335,6 +335,7 @@ def test_new_servers_that_start_first_do_not_found_a_farm_of_their_own() -> None
     assert world.whole()
 
 
+@pytest.mark.rotates(3)
 @pytest.mark.parametrize("batch", batches(10))
 def test_no_bucket_is_served_twice_whatever_files_come(batch: int) -> None:
     outcomes = [reform.ride(seed) for seed in range(batch * 10, (batch + 1) * 10)]

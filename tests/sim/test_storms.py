@@ -11,6 +11,7 @@ from tests.sim.storm import draw_farm, ride
 BATCH = 25
 
 
+@pytest.mark.rotates(3)
 @pytest.mark.parametrize("batch", batches(8))
 def test_no_bucket_is_served_twice_and_every_farm_heals(batch: int) -> None:
     outcomes = [ride(seed, draw_farm(seed, wire=False)) for seed in range(batch * BATCH, (batch + 1) * BATCH)]
@@ -20,6 +21,7 @@ def test_no_bucket_is_served_twice_and_every_farm_heals(batch: int) -> None:
     assert sum(outcome.storm for outcome in outcomes) / BATCH > 0.25
 
 
+@pytest.mark.rotates(3)
 @pytest.mark.parametrize("batch", batches(5))
 def test_the_same_over_real_datagrams(batch: int) -> None:
     for seed in (1000 + 2 * batch, 1001 + 2 * batch):

@@ -33,6 +33,7 @@ class Clones(Storm):
             self._world.at(CALM_NS + self._random.randrange(STORM_NS), self._world.clone, self._one())
 
 
+@pytest.mark.rotates(3)
 @pytest.mark.parametrize("seed", batches(8))
 def test_clones_in_storms(seed: int) -> None:
     outcome = ride(seed, draw_farm(seed, wire=False), Clones)
