@@ -13,17 +13,19 @@ FAST := tests/unit tests/released tests/sim tests/packet tests/native/test_kerne
 	tests/metrics/test_promtool.py
 REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py::test_link_loss \
 	tests/lab/test_faults.py::test_a_minority_serves_nothing tests/mirror/test_tls.py
-MIRROR := tests/sim/mirror tests/checksum tests/mirror
+# SEED=N repeats a run, and WHOLE=1 runs every case of each fault matrix.
+LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),--whole)
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help demo test test-long check setup clean fuzz kernels mirror servers vms deb packages repository lock console docs
+.PHONY: help demo test acceptance test-long check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs
 
 help:
 	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
 	@echo "make test      style, types and the quick tests (as root, ten minutes)"
 	@echo "make check     style and types only"
-	@echo "make test-long all tests that need no QEMU (as root, hours); these three are parts of it:"
+	@echo "make acceptance  the package as users meet it: Debian's kernels, an upgrade, a power cut, the first pages (as root)"
+	@echo "make test-long the slow tests, in one run that reports all failures and durations (as root); these three are parts of it:"
 	@echo "make mirror    the mirror: real processes, four databases, faults, kills"
 	@echo "make servers   whole Debian servers with systemd on this machine: packages, reboots, power cuts"
 	@echo "make console   all pages in a real browser, with axe-core"
@@ -46,8 +48,13 @@ test: check
 	@$(BIN)/python -m farmd.lab.serverdisk 13
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long" $(REAL)
 
-test-long: check mirror console servers
-	@$(BIN)/pytest --ignore tests/sim/mirror tests/unit tests/released tests/sim tests/packet tests/native tests/metrics tests/lab
+acceptance: deb
+	@PYTHON="$(PYTHON)" .ci/setup package
+	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) tests/acceptance
+
+# Without what `make test` runs. The checksum tests have more seeds here.
+test-long: setup-all
+	@$(LONG) $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--quick $(path))
 
 fuzz: setup
 	@$(BIN)/python -m tests.native.mutants
@@ -58,12 +65,9 @@ kernels: setup
 	@$(BIN)/python -m tests.kernels.run
 	@$(BIN)/pytest -q tests/kernels/test_nfs_store.py
 
-mirror: export FARMD_CHECKSUM_LONG = 1
-mirror: export FARMD_MIRROR_SEED := $(or $(FARMD_MIRROR_SEED),$(shell shuf -i 1000-4294967295 -n 1))
 mirror: setup
-	@echo "To repeat this run: FARMD_MIRROR_SEED=$$FARMD_MIRROR_SEED make mirror"
 	@PYTHON="$(PYTHON)" .ci/setup databases
-	@$(BIN)/pytest $(MIRROR)
+	@$(LONG) tests/mirror tests/checksum tests/sim/mirror
 
 console: setup
 	@$(BIN)/pytest tests/browser
@@ -86,12 +90,8 @@ docs: setup
 lock: setup
 	@$(BIN)/python packaging/lock.py
 
-servers: deb
-	@PYTHON="$(PYTHON)" .ci/setup package
-	@PYTHON="$(PYTHON)" .ci/setup databases
-	@packaging/previous
-	@$(BIN)/python -m farmd.lab.serverdisk
-	@$(BIN)/pytest tests/servers
+servers: setup-all
+	@$(LONG) tests/servers
 
 vms: deb
 	@$(BIN)/pytest -x -s tests/vms
@@ -104,6 +104,10 @@ check: setup
 
 setup:
 	@PYTHON="$(PYTHON)" .ci/setup
+
+setup-all: deb
+	@PYTHON="$(PYTHON)" .ci/setup package
+	@PYTHON="$(PYTHON)" .ci/setup databases
 
 clean:
 	@rm -rf .venv .build build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
