@@ -4,6 +4,7 @@
 #ifndef FARM_METADATA_H
 #define FARM_METADATA_H
 
+#include <string.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/limits.h>
@@ -45,7 +46,10 @@ static inline int give_attribute(int fd, const char *name, const void *value, si
 
 static inline int remove_attribute(int fd, const char *name)
 {
-	return removexattr(proc_path(fd).text, name);
+	int result = removexattr(proc_path(fd).text, name);
+
+	// SELinux lets nobody remove a label, so a file keeps its own if the other node has none.
+	return result && errno == EACCES && strcmp(name, "security.selinux") == 0 ? 0 : result;
 }
 
 // Makes a directory for a resync, which sets its attributes later. A new directory inherits its parent's default ACL
