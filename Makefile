@@ -50,7 +50,8 @@ test: check
 
 acceptance: deb
 	@PYTHON="$(PYTHON)" .ci/setup package
-	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) tests/acceptance
+	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) -m "not real_time" tests/acceptance
+	@$(BIN)/pytest -q -m real_time tests/acceptance
 
 # Without what `make test` runs. The checksum tests have more seeds here.
 test-long: setup-all

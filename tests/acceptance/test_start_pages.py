@@ -32,6 +32,8 @@ def bare_servers(make_servers, count, packages=()):
     for node in NODES[:count]:
         must(lab, node, f"{AS_INSTALLED}ip route replace default via {GATEWAY}")
         must(lab, node, "rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*")  # They are out of reach.
+        # apt discards an answer that was typed before its question.
+        lab.server(node).path("/etc/apt/apt.conf.d/yes").write_text('APT::Get::Assume-Yes "true";\n')
     return lab
 
 
