@@ -106,8 +106,8 @@ class UnitState:
 
 
 def present() -> bool:
-    """Whether systemd runs this server."""
-    return _RUNTIME.is_dir()
+    """Whether systemd runs this server. That of the machine does not count for a node of a lab."""
+    return _RUNTIME.is_dir() and "FARMD_LAB" not in os.environ
 
 
 def unconfined(
