@@ -10,6 +10,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
+from itertools import chain, count
 from pathlib import Path
 from typing import Annotated
 
@@ -113,14 +114,17 @@ def _add_module(session: Session, yes: bool) -> None:
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
     if not installed:
         raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
+    taken = {module.name for module in config.modules}  # A module of the same name would be replaced.
+    names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
+    name = next(one for one in names if one not in taken)
     say(text := certbot_module(installed[0], config.shared))
     if "reload_command" not in tables(text)["shared"][0]:
-        note("farmctl: no shared path has a reload_command. Add one with `farmctl module edit certbot`")
+        note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
     if not yes:
         operator.agree("Add this module?", default=True)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
         Path(folder, "module.toml").write_text(text)
-        session.follow(add_module(session, DEFAULT_CONFIG, NewModule(Path(folder), "certbot"), operator))
+        session.follow(add_module(session, DEFAULT_CONFIG, NewModule(Path(folder), name), operator))
 
 
 def _run_hook(session: Session, hook: str) -> None:
