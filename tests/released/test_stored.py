@@ -26,6 +26,7 @@ from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder as cluster_folder
 from farmd.revisions.archive import RevisionArchive
+from farmd.sync.store import PathStore, VersionLedger
 from tests.released import recordings
 
 
@@ -127,3 +128,13 @@ def test_a_backup_restores_the_files_of_the_cluster(recorded, loaded, state, tmp
     assert json.loads((tmp_path / "state/accounts.json").read_text()) == json.loads(
         (state / "accounts.json").read_text()
     )
+
+
+def test_the_versions_of_a_shared_path_are_there(tmp_path):
+    """Shared paths came with format 3. `tests/acceptance` rolls back to a version of that release."""
+    folder = next(recordings.unpack("f4aa1ade", tmp_path).glob("node2/var/lib/farmd/sync/**/ledger.json")).parent
+
+    record = VersionLedger(folder)["/srv/site"]
+
+    assert [version.note for version in record.history] == ["first", "second"]
+    assert (PathStore(folder, "/srv/site").tree / "page").read_text() == "second\n"

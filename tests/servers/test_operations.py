@@ -17,6 +17,8 @@ from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import newer
 
+pytestmark = pytest.mark.lab
+
 NODES = ["node1", "node2"]
 PIECE = 512 << 10
 
