@@ -17,6 +17,8 @@ from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes,
 from tests.mirror.test_loss import Writer
 from tests.promises import never
 
+pytestmark = [pytest.mark.root, pytest.mark.lab]
+
 
 def _change(node: MirrorNode, **settings: Any) -> None:
     node.ctl("stop")

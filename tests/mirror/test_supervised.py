@@ -11,10 +11,14 @@ import tempfile
 import time
 from pathlib import Path
 
+import pytest
+
 from farmd.config.farm.values import ServerConfig
 from farmd.config.mirror.reader import WANTED, address, load
 from farmd.doctor.examine import daemon_and_mirrors
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
+
+pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 
 def _restart_farmd(node: MirrorNode) -> None:
