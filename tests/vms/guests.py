@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A lab whose servers are virtual machines: Debian 13 with its own kernel and SELinux, on virtio-net, in QEMU.
+"""A lab whose servers are virtual machines: Debian 12 and 13, each with its own kernel, on virtio-net, in QEMU.
 
 Each QEMU runs in its host's namespace, on a bridge with that host's cable. So the lab's switch, clients and faults work
 as ever, and `Lab.down` ends the guests. Commands go by ssh, from the gateway.
 
-An emulated processor is some twenty times slower. So packages are installed from outside, and the kernel is booted
-directly.
+An emulated processor is some twenty times slower. So Debian's packages are installed from outside, units that a server
+does not need are masked, and the kernel is booted directly.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import shlex
 import shutil
 import signal
@@ -21,18 +22,15 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.client import Client
 from farmd.lab import netns, render, serverdisk
 from farmd.lab.lab import Lab
 from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS, networkd_files
 from farmd.lab.plan import Host, LabPlan
 from farmd.lab.servers import Server
 
-DEBIAN = 13
-PACKAGES = (
-    *("linux-image-cloud-amd64", "tiny-initramfs", "openssh-server", "postgresql"),
-    *("selinux-policy-default", "policycoreutils"),
-)
+_BOOT_AND_LOGIN = ("linux-image-cloud-amd64", "tiny-initramfs", "openssh-server")
+_PACKAGES = {12: _BOOT_AND_LOGIN, 13: (*_BOOT_AND_LOGIN, "selinux-policy-default", "policycoreutils")}
+"""By release. SELinux is off until `Guest.enforce_selinux`."""
 PATIENCE_S = 900
 """For any one step."""
 _POLL_S = 2
@@ -47,38 +45,39 @@ _UNNEEDED = (
 _PREPARE = f"""
 files=$1 package=$2 boot=$3
 cp -r "$files/." "$root/"
-cp "$package" "$root/farmd.deb"
-chroot "$root" dpkg --install /farmd.deb
-rm -f "$root/farmd.deb" "$root/etc/hostname" "$root/.autorelabel"
+cp "$package" "$root/root/"
+rm -f "$root/etc/hostname" "$root/.autorelabel"
+# A stock dpkg flushes what it installs.
+rm "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
 systemctl --root="$root" unmask {" ".join(UDEV_UNITS + NETWORKD_UNITS)}
 systemctl --root="$root" enable systemd-networkd.service
 systemctl --root="$root" mask {" ".join(_UNNEEDED)}
-systemctl --root="$root" disable postgresql.service
 mkdir -p "$root/etc/systemd/system-generators"
-for generator in $(ls "$root/usr/lib/systemd/system-generators" | grep -v -e fstab -e postgresql); do
+for generator in $(ls "$root/usr/lib/systemd/system-generators" | grep -v fstab); do
     ln -s /dev/null "$root/etc/systemd/system-generators/$generator"
 done
-chroot "$root" setfiles -F -m -e /proc /etc/selinux/default/contexts/files/file_contexts /
 version=$(ls "$root/lib/modules")
 chroot "$root" mktirfs -o /tmp/initrd -m no -M no --include-modules=virtio_pci,virtio_blk "$version"
 mv "$root/tmp/initrd" "$boot/initrd"
 cp "$root/boot/vmlinuz-$version" "$boot/kernel"
 """
+_LABEL = 'chroot "$root" setfiles -F -m -e /proc /etc/selinux/default/contexts/files/file_contexts /'
 _FILES = {
     "etc/fstab": "/dev/vda / ext4 defaults 0 0\n",
     "etc/hosts": "127.0.0.1 localhost\n::1 localhost\n",
     "etc/resolv.conf": "",
     "etc/nginx/conf.d/farm.conf": 'server { listen 80; access_log off; return 200 "$hostname\\n"; }\n',
+    "etc/nginx/conf.d/notes.conf": "server { listen 8080; access_log off; root /var/www/notes; }\n",
     "etc/systemd/system/systemd-udev-trigger.service.d/lab.conf": (
         "[Service]\nExecStart=\nExecStart=udevadm trigger --action=add --subsystem-match=net --subsystem-match=virtio\n"
     ),
     # PAM would start a systemd for root.
-    "etc/ssh/sshd_config.d/lab.conf": "UsePAM no\nLoginGraceTime 0\nPerSourcePenalties no\n",
+    "etc/ssh/sshd_config.d/lab.conf": "UsePAM no\nLoginGraceTime 0\n",
 }
 # Without AVX, which QEMU emulates more slowly than the code that does without it.
 _PROCESSOR = "Nehalem,+aes,+pclmulqdq"
 _KERNEL_OPTIONS = (
-    "root=/dev/vda rw console=ttyS0 quiet security=selinux enforcing=0",
+    "root=/dev/vda rw console=ttyS0 quiet",
     # On a busy machine the emulated timers are too late for the kernel's checks of them.
     "no_timer_check tsc=reliable",
     # Emulation makes these protections dear.
@@ -87,7 +86,6 @@ _KERNEL_OPTIONS = (
 _SSH_OPTIONS = (
     *("BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR"),
     *("ConnectTimeout=60", "KexAlgorithms=curve25519-sha256", "ControlMaster=auto", "ControlPersist=yes"),
-    "StreamLocalBindUnlink=yes",
 )
 
 
@@ -119,15 +117,20 @@ class Guest(Server):
         commands += ["link set eth0 master cable", "link set tap0 master cable up"]
         netns.ip_batch(self.namespace, "\n".join(commands) + "\n")
 
+    def enforce_selinux(self) -> None:
+        """Label the disk of a guest that is off. From its next boot on, it enforces Debian's policy."""
+        serverdisk.change(self.home / "disk.img", _LABEL, [])
+        (self.home / "selinux").touch()
+
     def power_on(self) -> None:
         if self.pid() is not None:
             return
-        shared = self._plan.directory
+        selinux = ["security=selinux", "enforcing=1"] if (self.home / "selinux").exists() else []
         identity = f"systemd.hostname={self.name} systemd.machine_id={self._host.number + 1:032x}"
         qemu = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1536"]
         qemu += ["-accel", "tcg", "-cpu", _PROCESSOR, "-device", "virtio-rng-pci"]
-        qemu += ["-kernel", f"{shared}/kernel", "-initrd", f"{shared}/initrd"]
-        qemu += ["-append", " ".join([*_KERNEL_OPTIONS, identity])]
+        qemu += ["-kernel", f"{self.home}/kernel", "-initrd", f"{self.home}/initrd"]
+        qemu += ["-append", " ".join([*_KERNEL_OPTIONS, *selinux, identity])]
         # A power cut takes the guest's cache. This machine's cache stands for the disk, and needs no flush.
         qemu += ["-drive", f"file={self.home}/disk.img,format=raw,if=virtio,cache=unsafe"]
         qemu += ["-netdev", "tap,id=card,ifname=tap0,script=no,downscript=no"]
@@ -149,7 +152,7 @@ class Guest(Server):
 
     def command(self, argv: Sequence[str], *, outer_network: bool = False) -> list[str]:
         assert not outer_network, "a guest has only the lab's network"
-        return [*self._ssh("-L", f"{self.home}/api.sock:{DEFAULT_SOCKET}"), shlex.join(argv)]
+        return [*self._ssh(), shlex.join(argv)]
 
     def _ssh(self, *more: str) -> list[str]:
         ssh = ["ssh", "-F", "/dev/null", "-i", f"{self._plan.directory}/key", "-S", f"{self.home}/ssh.sock"]
@@ -158,18 +161,23 @@ class Guest(Server):
 
 
 class GuestLab(Lab):
-    """Guests with nginx, PostgreSQL and farmd's `package`, in no cluster yet."""
+    """node1 is a Debian 12 and node2 a Debian 13. They run nginx, and farmd's `package` lies in /root."""
 
-    def __init__(self, name: str, guests: int, package: Path) -> None:
-        super().__init__(LabPlan(name, guests, clients=1, servers=True, packages=PACKAGES, debian=(DEBIAN,)))
+    def __init__(self, name: str, package: Path) -> None:
+        super().__init__(LabPlan(name, len(_PACKAGES), clients=1, servers=True, debian=tuple(_PACKAGES)))
         self._package = package
 
     def server(self, host: str) -> Guest:
         return Guest(self.plan, self._member(host))
 
-    def api(self, host: str) -> Client:
-        """ssh forwards the socket: `farmctl` in a guest would take seconds to start."""
-        return Client(self.server(host).home / "api.sock", 60)
+    def module(self, host: str, name: str) -> dict:
+        """What a guest's API says of a module; empty if it does not answer.
+
+        `farmctl` would take seconds to start, and SELinux does not let sshd forward the socket.
+        """
+        curl = ["curl", "-sf", "--max-time", "60", "--unix-socket", str(DEFAULT_SOCKET)]
+        done = self.server(host).run([*curl, f"http://localhost/v1/modules/{name}"])
+        return {} if done.returncode else json.loads(done.stdout)["data"]
 
     def keep_logs(self, folder: Path) -> None:
         """Each guest's console, and its journal if it runs."""
@@ -191,13 +199,11 @@ class GuestLab(Lab):
         for path, text in files.items():
             (shared / "files" / path).parent.mkdir(parents=True, exist_ok=True)
             (shared / "files" / path).write_text(text)
-        image = shared / "guest.img"
-        serverdisk.copy(serverdisk.disk(PACKAGES, progress, DEBIAN), image)
-        progress(f"installing {self._package.name}")
-        serverdisk.change(image, _PREPARE, [f"{shared}/files", str(self._package), str(shared)])
         for host in self.plan.members:
             guest = self.server(host.name)
             guest.home.mkdir()
-            serverdisk.copy(image, guest.home / "disk.img")
+            debian = self.plan.debian_of(host)
+            image = guest.home / "disk.img"
+            serverdisk.copy(serverdisk.disk(_PACKAGES[debian], progress, debian), image)
+            serverdisk.change(image, _PREPARE, [f"{shared}/files", str(self._package), str(guest.home)])
             guest.plug_in()
-        image.unlink()

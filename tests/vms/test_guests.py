@@ -1,121 +1,184 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two virtual machines go from the package to a failover of PostgreSQL: `make vms`. Each test builds on the one before.
+"""A Debian 12 and a Debian 13 guest go from the README's commands through power cuts to SELinux: `make vms`.
 
-etcd on the gateway is their third vote.
+Each test builds on the one before.
 """
 
 from __future__ import annotations
 
 import re
+import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
 from tests.lab.conftest import lab_name
 from tests.servers.conftest import newest_package
-from tests.servers.database import ETCD, LISTEN, PAIR, committing_clients, etcd_runs, goes_on, sql, state
+from tests.servers.database import ETCD, PAIR, etcd_runs
+from tests.servers.documents import ROOT, blocks
 from tests.vms.guests import PATIENCE_S, GuestLab, wait
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(4 * PATIENCE_S)]
 
-DATA = "/var/lib/postgresql/17/main"
 FARMCTL = "farmctl --timeout 60"
+DATA = "/var/www/notes"
+MODULE = f"""\
+mode = "mirror"
+nodes = ["node1", "node2"]
+directories = ["{DATA}"]
+vip = [{{ address = "{VIP}" }}]
+rule = [{{ port = 8080 }}]
+
+[[check]]
+command = 'user=$(id -un); echo "${{user}} has 100%"'
+user = "www-data"
+interval = "30s"
+timeout = "30s"
+"""
+START = f'#!/bin/sh\nuname --nodename >>{DATA}/starts && sync {DATA}/starts && echo "start noted"'
 
 
 def say(text: str) -> None:
     print(time.strftime("%H:%M:%S"), text, flush=True)
 
 
-def run(lab: GuestLab, node: str, script: str) -> str:
+def run(lab: GuestLab, node: str, script: str, typed: str = "") -> str:
     """What a shell script writes that has to succeed in a guest."""
     say(f"{node}# {script}")
-    done = lab.server(node).run(["sh", "-ec", script], timeout=PATIENCE_S)
+    done = lab.server(node).run(["sh", "-ec", script], text=typed, timeout=PATIENCE_S)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
 
 def wait_answered_by(lab: GuestLab, nodes: list[str]) -> None:
-    """Until these nodes serve, each of them has clients of the VIP, and every client is answered."""
+    """Until each of these nodes has clients of the VIP, and every client is answered."""
     curl = ["curl", "-s", "--max-time", "10", f"http://{VIP}/", "--interface"]
     sources = [str(address.ip) for address in lab.plan.host("client1").addresses if address.version == 4]
 
     def answers() -> set[str]:
         return {lab.exec("client1", [*curl, source]).stdout.strip() for source in sources}
 
-    wait(f"{nodes} serve", lambda: all(Farm(lab).serves(node) for node in nodes) and answers() == set(nodes))
+    wait(f"{nodes} serve", lambda: answers() == set(nodes))
     say(f"clients are answered by {', '.join(nodes)}")
 
 
-def wait_module(lab: GuestLab, node: str, wanted: str) -> None:
-    wait(f"db is {wanted} on {node}", lambda: state(lab, node) == wanted)
-    say(f"db is {wanted} on {node}")
+def wait_ready(lab: GuestLab, node: str, state: str) -> None:
+    wanted = {"state": state, "readiness": "Ready"}
+    wait(f"notes is {state} on {node}", lambda: wanted.items() <= lab.module(node, "notes").items())
 
 
-def labels(lab: GuestLab, node: str) -> list[str]:
-    """SELinux's types of PostgreSQL's data folder, and of a file in it."""
-    return [label.split(":")[2] for label in run(lab, node, f"stat --format=%C {DATA} {DATA}/PG_VERSION").split()]
+def quick_upgrade(lab: GuestLab, folder: Path) -> Path:
+    """The same package as version 9.9.9. node2 is spared minutes of compiling, and of packing the old version."""
+    script = """
+        dpkg-deb --raw-extract "$0" tree
+        sed -i 's/^Version: .*/Version: 9.9.9/' tree/DEBIAN/control
+        sed -i '/^ *compile_bytecode$/d' tree/DEBIAN/postinst
+        dpkg-deb -Zgzip -z1 --build tree new.deb"""
+    subprocess.run(["sh", "-ec", script, newest_package()], cwd=folder, check=True)
+    run(lab, "node2", "sed -i 's/else drop_bytecode;//' /var/lib/dpkg/info/farmd.prerm")
+    run(lab, "node2", "install -D farmd_*.deb /var/lib/farmd/upgrade/old.deb")
+    return folder / "new.deb"
+
+
+def note(lab: GuestLab, name: str) -> str:
+    """A mirrored file, as a client gets it from nginx; "" if it gets none."""
+    return lab.exec("client1", ["curl", "-sf", "--max-time", "30", f"http://{VIP}:8080/{name}"]).stdout
+
+
+def readme_commands(lab: GuestLab) -> list[str]:
+    """The README's commands for an installation, with the lab's addresses and more patience."""
+    (block,) = (one for one in blocks(ROOT / "README.md") if "farmctl init" in one)
+    block = block.replace("192.0.2.100", str(VIP)).replace("192.0.2.11", str(lab.plan.host("node1").addresses[0].ip))
+    return [line.partition("#")[0].strip().replace("farmctl", FARMCTL) for line in block.splitlines()]
 
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuestLab]:
-    lab = GuestLab(lab_name(), len(PAIR), newest_package())
+    lab = GuestLab(lab_name(), newest_package())
     try:
         lab.up(say)
         with etcd_runs(lab, tmp_path_factory.mktemp("etcd")):
             yield lab
     finally:
         if lab.plan.directory.exists():
-            lab.keep_logs(Path(__file__).parents[2] / ".build" / "vms")
+            lab.keep_logs(ROOT / ".build" / "vms")
         lab.down()
 
 
-def test_two_guests_form_a_farm(lab: GuestLab) -> None:
-    say(run(lab, "node1", "uname --kernel-release; getenforce"))
+def test_each_guest_has_the_kernel_and_libbpf_of_its_release(lab: GuestLab) -> None:
+    versions = "uname --kernel-release; dpkg-query --show libbpf1"
+    assert re.match(r"6\.1\..*\n.*\t1:1\.1\.", run(lab, "node1", versions))
+    assert re.match(r"6\.12\..*\n.*\t1:1\.5\.", run(lab, "node2", versions))
 
-    said = run(lab, "node1", f"{FARMCTL} init --vip {VIP} --port 80 --timing slow")
-    (join,) = re.findall(r"farmctl (join \S+ \S+)", said)
-    run(lab, "node2", f"{FARMCTL} {join}")
-    run(lab, "node1", f"{FARMCTL} third-vote {ETCD}")
+
+def test_the_commands_of_the_readme_make_both_serve_at_one_vip(lab: GuestLab) -> None:
+    install, init, join, status = readme_commands(lab)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: run(lab, node, install, typed="y\n"), PAIR))
+
+    (token,) = re.findall(r"farmctl join \S+ (\S+)", run(lab, "node1", f"{init} --timing slow"))
+    run(lab, "node2", join.replace("TOKEN", token))
 
     wait_answered_by(lab, PAIR)
+    assert "node2" in run(lab, "node1", status)
 
 
-def test_postgresql_gets_a_copy(lab: GuestLab) -> None:
-    run(lab, "node1", f"{LISTEN.replace('/15/', '/17/')}systemctl start postgresql@17-main")
-    sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
+def test_the_website_survives_a_power_cut_of_debian_12_which_comes_back(lab: GuestLab) -> None:
+    lab.power("node1", Power.CUT)
+    wait_answered_by(lab, ["node2"])
 
-    run(lab, "node1", f"{FARMCTL} module add postgresql --vip {VIP} --with node2 --name db --yes")
-
-    wait_module(lab, "node1", "PRIM (Ready)")
-    wait_module(lab, "node2", "SECOND (Ready)")
-
-
-def test_after_a_power_cut_the_other_guest_has_all_clients_and_all_commits(lab: GuestLab, tmp_path: Path) -> None:
-    with committing_clients(lab, tmp_path) as commits:
-        say("node1 loses its power")
-        cut_ns = time.monotonic_ns()
-        lab.power("node1", Power.CUT)
-
-        wait_answered_by(lab, ["node2"])
-        wait_module(lab, "node2", "ALONE (Ready)")
-        goes_on(lab, commits)
-
-    first_ns, last_ns = commits.pause_ns(cut_ns)
-    say(f"{commits.count()} commits, none lost; no commit for {(last_ns - first_ns) / 1e9:.0f} s")
-
-
-def test_the_guest_comes_back_by_itself(lab: GuestLab) -> None:
     lab.power("node1", Power.ON)
-
-    wait_module(lab, "node1", "SECOND (Ready)")
-    wait_module(lab, "node2", "PRIM (Ready)")
     wait_answered_by(lab, PAIR)
 
 
-def test_the_mirror_has_the_label_of_the_data(lab: GuestLab) -> None:
-    assert labels(lab, "node2") == ["postgresql_db_t"] * 2
+def test_the_website_survives_a_power_cut_of_debian_13_which_comes_back_with_selinux(lab: GuestLab) -> None:
+    lab.power("node2", Power.CUT)
+    wait_answered_by(lab, ["node1"])
+
+    lab.server("node2").enforce_selinux()
+    lab.power("node2", Power.ON)
+    wait_answered_by(lab, PAIR)
+    assert run(lab, "node2", "getenforce") == "Enforcing\n"
+
+
+def test_selinux_allows_a_mirror_to_be_made(lab: GuestLab) -> None:
+    run(lab, "node1", f"{FARMCTL} tiebreaker {ETCD}")
+    run(lab, "node2", f"mkdir {DATA}")
+    run(lab, "node1", f"mkdir -p {DATA} notes/bin; cat >notes/module.toml", typed=MODULE)
+    run(lab, "node1", "cat >notes/bin/start_prim; chmod +x notes/bin/start_prim", typed=START)
+
+    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} promote notes --accept first")
+
+    wait_ready(lab, "node1", "PRIM")
+    wait_ready(lab, "node2", "SECOND")
+    assert note(lab, "starts") == "node1\n"
+
+
+def test_after_a_power_cut_a_confined_nginx_serves_what_was_flushed_to_the_mirror(lab: GuestLab) -> None:
+    written = run(lab, "node1", f"seq 10000 | tee {DATA}/last; sync {DATA}/last {DATA}")
+    lab.power("node1", Power.CUT)
+
+    wait("node2 has the clients", lambda: note(lab, "starts") == "node1\nnode2\n")
+    assert note(lab, "last") == written
+    assert ":httpd_sys_content_t:" in run(lab, "node2", f"stat --format=%C {DATA}/last")
+    assert ":httpd_t:" in run(lab, "node2", "ps -o label= -C nginx")
+
+
+def test_selinux_lets_the_output_of_a_command_check_and_of_a_script_through(lab: GuestLab) -> None:
+    wait("the check speaks", lambda: "www-data has 100%" in str(lab.module("node2", "notes")))
+    assert run(lab, "node2", "cat /var/lib/farmd/modules/notes/logs/*start_prim*") == "start noted\n"
+
+
+def test_selinux_allows_an_upgrade(lab: GuestLab, tmp_path: Path) -> None:
+    with quick_upgrade(lab, tmp_path).open("rb") as package:
+        subprocess.run(lab.command("node2", ["sh", "-c", "cat >new.deb"]), stdin=package, check=True)
+
+    run(lab, "node2", f"{FARMCTL} upgrade --force ./new.deb")  # node1 is still off.
+
+    assert run(lab, "node2", "dpkg-query --show farmd; getenforce") == "farmd\t9.9.9\nEnforcing\n"
+    wait_answered_by(lab, ["node2"])
