@@ -31,7 +31,7 @@ help:
 	@echo "make console   all pages in a real browser, with axe-core"
 	@echo "make fuzz      the filter against its oracle, 10 million packets, and ten minutes of libFuzzer"
 	@echo "make kernels   the packet tests and a tiebreaker on NFS under Debian's own kernel, in QEMU (as root)"
-	@echo "make vms       two virtual machines in QEMU: package, init, join, a power cut under PostgreSQL (as root)"
+	@echo "make vms       Debian 12 and 13 in QEMU: the README's commands, power cuts, SELinux (as root)"
 	@echo "make deb       the .deb for this machine's architecture, in dist/"
 	@echo "make packages  .deb and .rpm for x86-64 and arm64, in dist/release/"
 	@echo "make repository KEY=... URL=...  signed apt and dnf repositories, in dist/repository/"

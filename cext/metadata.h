@@ -4,11 +4,11 @@
 #ifndef FARM_METADATA_H
 #define FARM_METADATA_H
 
-#include <string.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/limits.h>
 #include <stdint.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/xattr.h>

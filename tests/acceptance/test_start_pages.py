@@ -14,6 +14,7 @@ import tomllib
 
 import pytest
 
+from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
 from tests.acceptance.visitors import AS_INSTALLED, Visitors
 from tests.servers.database import lose_power
@@ -32,6 +33,7 @@ def bare_servers(make_servers, count, packages=()):
     for node in NODES[:count]:
         must(lab, node, f"{AS_INSTALLED}ip route replace default via {GATEWAY}")
         must(lab, node, "rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*")  # They are out of reach.
+        must(lab, node, "chmod 555 /sys/fs/cgroup")  # As on a real server. In a container it has 755.
         # apt discards an answer that was typed before its question.
         lab.server(node).path("/etc/apt/apt.conf.d/yes").write_text('APT::Get::Assume-Yes "true";\n')
     return lab
@@ -87,6 +89,14 @@ class TestWebsite:
         with Visitors(lab, VIP) as visitors:
             visitors.wait_served_by(NODES)
             assert visitors.pages() == {"shop"}
+
+    def test_a_module_can_run_a_script_there(self, lab):
+        must(lab, "node1", "mkdir /root/probe")
+        lab.server("node1").path("/root/probe/module.toml").write_text('[[check]]\ncommand = "touch /run/probed"\n')
+
+        must(lab, "node1", "farmctl module add /root/probe --yes")
+
+        Farm(lab).wait("the check has run", lab.server("node2").path("/run/probed").exists, seconds=60)
 
     def test_the_site_outlives_a_power_cut(self, lab):
         lose_power(lab, "node1")
