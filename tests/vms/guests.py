@@ -164,7 +164,9 @@ class GuestLab(Lab):
     """node1 is a Debian 12 and node2 a Debian 13. They run nginx, and farmd's `package` lies in /root."""
 
     def __init__(self, name: str, package: Path) -> None:
-        super().__init__(LabPlan(name, len(_PACKAGES), clients=1, servers=True, debian=tuple(_PACKAGES)))
+        super().__init__(
+            LabPlan(name, len(_PACKAGES), clients=1, client_addresses=24, servers=True, debian=tuple(_PACKAGES))
+        )
         self._package = package
 
     def server(self, host: str) -> Guest:
