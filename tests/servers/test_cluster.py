@@ -126,6 +126,8 @@ def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> Non
         ctl(lab, "node3", "ready", "node3")
         Farm(lab).wait_serving(NODES, seconds=60)
     rename(lab, "node3", "lan0", "eth0")
+    # Until farmd has noticed, all three still seem to serve.
+    Farm(lab).wait("the filter follows", lambda: Farm(lab).status("node3")["filter"][0]["interface"] == "eth0")
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
