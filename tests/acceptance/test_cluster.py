@@ -143,10 +143,10 @@ def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_th
 
 
 def test_a_floating_vip_leaves_a_node_whose_check_fails_and_comes_back(lab):
-    must(lab, "node1", "mkdir /root/front")
-    lab.server("node1").path("/root/front/module.toml").write_text(FLOATING)
+    must(lab, "node1", "mkdir /var/tmp/front")
+    lab.server("node1").path("/var/tmp/front/module.toml").write_text(FLOATING)
 
-    must(lab, "node1", "farmctl module add /root/front --yes")
+    must(lab, "node1", "farmctl module add /var/tmp/front --yes")
 
     with Visitors(lab, FLOATING_VIP) as others:
         others.wait_served_by(["node3"])

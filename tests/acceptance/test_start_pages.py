@@ -91,10 +91,10 @@ class TestWebsite:
             assert visitors.pages() == {"shop"}
 
     def test_a_module_can_run_a_script_there(self, lab):
-        must(lab, "node1", "mkdir /root/probe")
-        lab.server("node1").path("/root/probe/module.toml").write_text('[[check]]\ncommand = "touch /run/probed"\n')
+        must(lab, "node1", "mkdir /var/tmp/probe")
+        lab.server("node1").path("/var/tmp/probe/module.toml").write_text('[[check]]\ncommand = "touch /run/probed"\n')
 
-        must(lab, "node1", "farmctl module add /root/probe --yes")
+        must(lab, "node1", "farmctl module add /var/tmp/probe --yes")
 
         Farm(lab).wait("the check has run", lab.server("node2").path("/run/probed").exists, seconds=60)
 
