@@ -152,7 +152,7 @@ def test_selinux_allows_a_mirror_to_be_made(lab: GuestLab) -> None:
     run(lab, "node1", f"mkdir -p {DATA} notes/bin; cat >notes/module.toml", typed=MODULE)
     run(lab, "node1", "cat >notes/bin/start_prim; chmod +x notes/bin/start_prim", typed=START)
 
-    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} promote notes --accept first")
+    run(lab, "node1", f"{FARMCTL} module add ./notes; {FARMCTL} promote notes --accept first --wait {PATIENCE_S}")
 
     wait_ready(lab, "node1", "PRIM")
     wait_ready(lab, "node2", "SECOND")
@@ -178,6 +178,8 @@ def test_selinux_allows_an_upgrade(lab: GuestLab, tmp_path: Path) -> None:
     with quick_upgrade(lab, tmp_path).open("rb") as package:
         subprocess.run(lab.command("node2", ["sh", "-c", "cat >new.deb"]), stdin=package, check=True)
 
+    # An emulated farmd that answers the command's questions would leave apt no processor time.
+    run(lab, "node2", "systemctl set-property --runtime farmd CPUWeight=100")
     run(lab, "node2", f"{FARMCTL} upgrade --force ./new.deb")  # node1 is still off.
 
     assert run(lab, "node2", "dpkg-query --show farmd; getenforce") == "farmd\t9.9.9\nEnforcing\n"
