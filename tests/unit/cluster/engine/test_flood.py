@@ -137,6 +137,9 @@ async def warnings_after(folder: Path, *, copies: int, strange_before: bool = Fa
         receiver.listen()
         if strange_before:
             peer.send(b"rubbish")
+            async with asyncio.timeout(30):  # The quiet time begins when the rubbish is read, which may be late.
+                while not ours.counters[DropReason.SHORT]:  # noqa: ASYNC110
+                    await asyncio.sleep(0.01)
             await asyncio.sleep(2.2)
             assert ours.counters[DropReason.SHORT] == 1
         waiting += [theirs.seal(Fetch())[0] for _ in range(copies)]
