@@ -109,6 +109,8 @@ def test_a_node_that_was_away_answers_no_client_until_it_has_the_version(farm, a
     farm.wait_serving(NODES)
     {"cable": lab.link_down, "crash": lab.kill, "leave": lambda node: lab.api(node).leave(within_s=1)}[absence]("node3")
     refuses.touch()
+    if absence == "crash":  # Its sync agent lives on, and takes part for as long as node3 is a member.
+        farm.wait_serving(["node1", "node2"])
     if absence == "leave":
         farm.wait("it has left", lambda: all(one.part != "daemon" for one in lab.status().hosts[2].processes))
     (home(farm, "node1") / "site/page").write_text(absence)
