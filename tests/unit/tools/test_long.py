@@ -42,6 +42,21 @@ def test_successive_seeds_go_through_a_matrix(tmp_path):
     assert (tmp_path / "ran").read_text() == "ab" + "ac"
 
 
+def test_files_take_turns_and_their_own_matrices_miss_no_case(tmp_path):
+    text = """
+import pytest
+pytestmark = pytest.mark.rotates(1, group="all", by="file")
+@pytest.mark.rotates(1, group="own")
+def test_first(): print(__name__, 1, file=open("ran", "a"))
+@pytest.mark.rotates(1, group="own")
+def test_second(): print(__name__, 2, file=open("ran", "a"))
+"""
+    for seed in range(4):
+        run(tmp_path, seed, a=text, b=text)
+
+    assert (tmp_path / "ran").read_text().splitlines() == ["test_a 1", "test_b 1", "test_a 2", "test_b 2"]
+
+
 def test_two_labs_run_at_most_and_nothing_beside_a_real_time_test():
     lab = Job("lab", builds_lab=True)
     plain = Job("plain")
