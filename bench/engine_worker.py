@@ -25,10 +25,10 @@ from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.node import worker
 from farmd.mirror.node.local import receiving
 from farmd.mirror.resync import log_resync
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassProgress
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import SMALL_BYTES, RoundSender, RoundWork
+from farmd.trees.checksum import ChecksumRun, Options, PassProgress
 
 _RANGE = struct.Struct("=QQQ")
 """`struct logged_range` in engine_prototype.h."""

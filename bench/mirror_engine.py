@@ -41,7 +41,7 @@ from bench.link import shaped
 from bench.mirror_failback import BLOCK, CHANGED, PER_FOLDER, connect_over_link
 from bench.report import publish, table
 from farmd.base.files import handles
-from farmd.mirror.datapath.beneath import sync_file_system
+from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.pair import EngineProcess
 

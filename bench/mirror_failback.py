@@ -32,7 +32,7 @@ from typing import Any
 
 from bench.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
 from bench.report import publish, table
-from farmd.mirror.datapath.beneath import sync_file_system
+from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.logpair import LogPair
 
 BLOCK = 65_536

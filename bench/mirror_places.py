@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from mmap import mmap
 from pathlib import Path
 
-from farmd.mirror.connection.keys import Keys
+from farmd.channel.keys import Keys
 from tests.mirror.support.certificates import Credentials, make_credentials
 from tests.mirror.support.pair import Pair, connected
 

@@ -25,12 +25,12 @@ from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.base.service_manager import show_life
+from farmd.channel.keys import WITNESS, Keys, check_name, node_name
 from farmd.config.farm.values import MOST_SLACK
 from farmd.config.mirror.reader import address
 from farmd.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
 from farmd.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
-from farmd.mirror.connection.keys import WITNESS, Keys, check_name, node_name
-from farmd.mirror.protocol.arbiter import decode_register
+from farmd.model.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
 from farmd.registers.voter_json import answer_data, read_ask

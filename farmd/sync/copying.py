@@ -15,10 +15,10 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.sync import SYNC_UNKNOWN_OWNER, SYNC_UNREADABLE
-from farmd.mirror.resync.checksum import ChecksumRun, Difference, DifferenceKind, Options, PassMode
 from farmd.sync import trees
 from farmd.sync.changes import ChangeKind, Changes, merged, parent_of, readable, whole
 from farmd.sync.sandbox import confined, in_thread
+from farmd.trees.checksum import ChecksumRun, Difference, DifferenceKind, Options, PassMode
 
 Owners = Mapping[str, Mapping[str, int]]
 """The numbers of the `user`s and `group`s that own a tree's files, by name."""

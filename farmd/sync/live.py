@@ -21,7 +21,6 @@ from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder, private_folder, real_path
 from farmd.base.files.mount_table import MountTable
 from farmd.config.shared_paths import SharedPath
-from farmd.mirror.datapath.beneath import SuppressGone, remove_private
 from farmd.sync import copying, trees
 from farmd.sync.changes import (
     ChangeKind,
@@ -38,6 +37,7 @@ from farmd.sync.changes import (
 from farmd.sync.sandbox import confined
 from farmd.sync.store import PathRecord
 from farmd.sync.watch import TreeWatch
+from farmd.trees.beneath import SuppressGone, remove_private
 
 _STAGE = ".farmd-stage"
 _NO_REPLACE = 1

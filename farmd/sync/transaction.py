@@ -18,7 +18,6 @@ from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.sync import SYNC_CONFLICT, SYNC_FAILED, SYNC_FIRST_CONFLICT, SYNC_INVALID
-from farmd.mirror.resync.checksum import Difference, PassMode
 from farmd.sync import copying, trees
 from farmd.sync.changes import (
     ChangeKind,
@@ -34,6 +33,7 @@ from farmd.sync.changes import (
 from farmd.sync.node import SharedTree, SyncNode
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
+from farmd.trees.checksum import Difference, PassMode
 
 
 class ReportStep(Protocol):

@@ -16,10 +16,10 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.files.handles import scoped
-from farmd.mirror.datapath.beneath import SuppressGone, open_below, remove_at
-from farmd.mirror.datapath.native import excludes
-from farmd.mirror.resync import attributes
 from farmd.sync.changes import ChangeKind, Changes, directories_of, parent_of, whole
+from farmd.trees import attributes
+from farmd.trees.beneath import SuppressGone, open_below, remove_at
+from farmd.trees.native import excludes
 
 Patterns = tuple[str, ...]
 

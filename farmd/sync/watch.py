@@ -9,9 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base import libc
-from farmd.mirror.datapath.beneath import GONE
 from farmd.sync import trees
 from farmd.sync.changes import ChangeKind, Changes, is_within
+from farmd.trees.beneath import GONE
 
 _MODIFY, _ATTRIB, _CLOSE_WRITE, _MOVED_FROM, _MOVED_TO, _CREATE, _DELETE = 2, 4, 8, 0x40, 0x80, 0x100, 0x200
 _OVERFLOW, _IGNORED, _IS_DIRECTORY = 0x4000, 0x8000, 0x40000000

@@ -17,9 +17,9 @@ from typing import Any
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net.rpc_format import Message, answer_line, opened
+from farmd.channel.keys import WITNESS, Keys
+from farmd.channel.tls import pumped
 from farmd.findings.catalogue.sync import SYNC_UNREACHABLE
-from farmd.mirror.connection.keys import WITNESS, Keys
-from farmd.mirror.connection.tls import pumped
 
 _LENGTH = struct.Struct("!I")
 _MOST_BYTES = 1 << 29

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode, Reads
+from farmd.trees.checksum import ChecksumRun, Options, PassMode, Reads
 from tests.checksum.rig import run
 from tests.checksum.trees import Maker
 

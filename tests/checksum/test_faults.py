@@ -17,7 +17,7 @@ import pytest
 
 from farmd.base.errors import FarmError, PeerError
 from farmd.findings.catalogue.resync import OtherEndFailed
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
+from farmd.trees.checksum import ChecksumRun, Options, PassMode
 from tests.checksum.rig import LONG, disk, proxied, run, run_over
 from tests.checksum.trees import Maker, differences
 

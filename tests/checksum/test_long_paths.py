@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode
+from farmd.trees.checksum import DifferenceKind, Options, PassMode
 from tests.checksum.rig import run
 
 pytestmark = pytest.mark.root

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.resync.checksum import DifferenceKind, Options, PassMode, Reads
+from farmd.trees.checksum import DifferenceKind, Options, PassMode, Reads
 from tests.checksum.command import Outcome
 from tests.checksum.rig import FRAME_ENTRIES, FRAME_SCANNED, before_frame, disk, proxied, run, run_over
 from tests.checksum.trees import differences

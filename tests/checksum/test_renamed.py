@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.resync.checksum import Options, PassMode, Reads
+from farmd.trees.checksum import Options, PassMode, Reads
 from tests.checksum.rig import run
 
 # With real-time priority on the verify's only core, this runs as soon as the file was opened (0x20 is IN_OPEN).

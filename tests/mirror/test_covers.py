@@ -24,8 +24,8 @@ from farmd.mirror.datapath.directories import UNWATCHED, cover_all, flag_uncover
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import is_ours, layers
 from farmd.mirror.datapath.removal import remove
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import unmount

@@ -21,8 +21,8 @@ import pytest
 
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
-from farmd.mirror.datapath import beneath
 from farmd.mirror.resync.frames import FrameSocket, Op
+from farmd.trees import beneath
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.operations import Actor, Planner, prepare

@@ -14,7 +14,7 @@ import pytest
 from farmd.base.files import handles
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
-from farmd.mirror.datapath import beneath
+from farmd.trees import beneath
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.pair import MIRROR

@@ -19,8 +19,8 @@ from farmd.base.files.walk import names_below
 from farmd.config.mirror.reader import WANTED
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
-from farmd.mirror.datapath.beneath import handle_of, remove_tree
 from farmd.mirror.datapath.covers import is_covered
+from farmd.trees.beneath import handle_of, remove_tree
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.health import unhealthy
 from tests.mirror.support.logpair import LogPair

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.node.arbitration.arbiters import OperatorArbiter
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason
-from farmd.mirror.protocol.generation import BLANK, Generation
+from farmd.model.arbiter import Claim, ClaimReason
+from farmd.model.generation import BLANK, Generation
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT
 from farmd.registers.voter import VoterAsk

@@ -18,12 +18,12 @@ import pytest
 from farmd.base import libc
 from farmd.base.errors import KernelError
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable
-from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.beneath import sync_file_system
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.kernel_mounts import BindMounts, layers
-from farmd.mirror.datapath.native import excludes
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
+from farmd.trees import beneath
+from farmd.trees.beneath import sync_file_system
+from farmd.trees.checksum import ChecksumRun, Options, PassMode, PassProgress, Reads
+from farmd.trees.native import excludes
 from tests.mirror.support.power import Disk, unmount
 from tests.mirror.support.trees import differences
 

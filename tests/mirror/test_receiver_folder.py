@@ -20,8 +20,8 @@ from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.snapshot import CopySnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.mirror.resync.checksum import Options, Reads
 from farmd.model.nodes import NodeId
+from farmd.trees.checksum import Options, Reads
 from tests.checksum.rig import disk, run
 
 pytestmark = pytest.mark.root

@@ -15,15 +15,15 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
+from farmd.channel.keys import Keys
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm import reader as farm_reader
 from farmd.config.mirror import reader
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.events import EventLog
 from farmd.host.launch import PlainProcesses
-from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.copy_state import read_record
-from farmd.mirror.protocol.arbiter import decode_register
+from farmd.model.arbiter import decode_register
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
 from tests.released import recordings

@@ -10,6 +10,7 @@ from ipaddress import ip_address
 import pytest
 
 from farmd.access import accounts
+from farmd.channel.keys import Keys
 from farmd.cli.cluster import backup
 from farmd.cli.main import run
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
@@ -17,11 +18,10 @@ from farmd.config.mirror import reader as mirror_reader
 from farmd.daemon.runtime.events import EventLog
 from farmd.joining import founding
 from farmd.mirror.activitylog import journal_file
-from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, read_record
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.mirror.protocol.arbiter import decode_register
+from farmd.model.arbiter import decode_register
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder as cluster_folder

@@ -22,9 +22,10 @@ from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
 COMMON = {"model", "base", "config", "findings"}
 """What every other package may import."""
+_MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
-    *("stories", "cluster.protocol", "cluster.engine", "mirror.connection", "mirror.datapath", "sync"),
+    *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync"),
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
 _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}
@@ -41,13 +42,15 @@ MAY_IMPORT: dict[str, set[str]] = {
     "cluster.protocol": COMMON,
     "cluster.engine": COMMON | {"filter", "host", "cluster.protocol"},
     "mirror.protocol": COMMON,
-    "mirror.connection": COMMON | {"mirror.protocol"},
-    "mirror.datapath": COMMON | {"mirror.protocol"},
-    "mirror.activitylog": COMMON | {"mirror.protocol", "mirror.datapath"},
-    "mirror.resync": COMMON | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog"},
-    "mirror.node": COMMON
-    | {"mirror.protocol", "mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
-    "sync": COMMON | {"mirror.connection", "mirror.datapath", "mirror.resync"},
+    "trees": COMMON,
+    "channel": COMMON,
+    "mirror.connection": _MIRROR,
+    "mirror.datapath": _MIRROR,
+    "mirror.activitylog": _MIRROR | {"mirror.datapath"},
+    "mirror.resync": _MIRROR | {"mirror.datapath", "mirror.activitylog"},
+    "mirror.node": _MIRROR
+    | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
+    "sync": COMMON | {"channel", "trees"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
     "mirrord": {"registers"},  # An alias for the first release.
@@ -55,7 +58,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "stories": COMMON,
     "metrics": COMMON | {"client"},
     "revisions": COMMON,
-    "registers": COMMON | {"cluster.protocol", "mirror.protocol", "mirror.connection"},
+    "registers": COMMON | {"cluster.protocol", "channel"},
     "joining": COMMON | {"client", "host", "revisions"},
     "install": COMMON | {"host"},
     "install.dpkg_hook": COMMON | {"client", "host", "modules", "mirror.datapath"},
@@ -77,7 +80,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "doctor": COMMON | {"client", "host", "filter"},
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
-    | {"access", "revisions", "joining", "client", "lab", "doctor", "mirror.connection", "mirror.datapath"}
+    | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
     | {"host", "install", "operations"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""

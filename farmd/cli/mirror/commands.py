@@ -88,7 +88,7 @@ def keygen(
     Copy OUT/node-1 to node 1 and OUT/node-2 to node 2. Name that folder in `create --keys` there. The key that signed
     the certificates is not kept.
     """
-    from farmd.mirror.connection.keys import make
+    from farmd.channel.keys import make
 
     folders = make(out, name)
     text = (

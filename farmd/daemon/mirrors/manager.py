@@ -24,6 +24,7 @@ from starlette.requests import Request
 from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
+from farmd.channel.keys import check_keys
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors.first_release import FirstAgent
@@ -56,7 +57,6 @@ from farmd.findings.catalogue.module_commands import (
 from farmd.findings.finding import Finding, Severity, reworded
 from farmd.findings.legacy import agents_advice, has_own_failure, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
-from farmd.mirror.connection.keys import check_keys
 from farmd.mirror.datapath.copy_state import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock

@@ -15,6 +15,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.net.tcp_probe import refusal
+from farmd.channel.keys import WITNESS, Keys, make_from_farm
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
@@ -24,7 +25,6 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEv
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
 from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher, launch
-from farmd.mirror.connection.keys import WITNESS, Keys, make_from_farm
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT, Voters
 from farmd.registers.copying import CopyRegisters

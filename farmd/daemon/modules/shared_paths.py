@@ -20,6 +20,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message
+from farmd.channel.keys import make_from_farm
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.keyring import KeyRing
@@ -40,7 +41,6 @@ from farmd.findings.catalogue.sync import (
 from farmd.findings.finding import Finding
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
-from farmd.mirror.connection.keys import make_from_farm
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
 from farmd.model.unavailability import Unavailability

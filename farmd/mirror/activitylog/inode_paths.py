@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from farmd.base.files import handles
 from farmd.mirror.activitylog.extents import Extent, ExtentKind, NameInFolder, extent_of_name
-from farmd.mirror.datapath import beneath
+from farmd.trees import beneath
 
 _ELSEWHERE = (errno.EXDEV,)
 """The path leads onto another mount."""

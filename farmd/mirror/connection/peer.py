@@ -27,11 +27,11 @@ from farmd.base.net import port_owner
 from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
+from farmd.channel.keys import Keys, check_name, node_name
 from farmd.config.mirror.reader import MirrorConfig, address
 from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
 from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
-from farmd.mirror.connection.keys import Keys, check_name, node_name
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode, encode
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig
 from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
-from farmd.mirror.datapath.beneath import SuppressGone, open_regular
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
+from farmd.trees.beneath import SuppressGone, open_regular
 
 BEFORE = "receiver/before"
 """The file with the copy's record from before a resync. While it holds a record, the copy is still unchanged.

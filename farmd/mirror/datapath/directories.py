@@ -26,12 +26,13 @@ from farmd.findings.catalogue.directories import (
     MOUNT_POINT_EMPTY,
     NESTED_SUBVOLUME,
 )
-from farmd.mirror.datapath import beneath, covers
+from farmd.mirror.datapath import covers
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import COVER, abort, layers, top, unmount_fuse
 from farmd.mirror.datapath.mount_places import fuse_point
+from farmd.trees import beneath
 
 UNWATCHED = "unwatched"
 """A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.

@@ -21,11 +21,11 @@ from farmd.base.files.handles import scoped, through
 from farmd.findings.catalogue.agent import STREAM_TLS_FAILED
 from farmd.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NOT_MOUNTED
 from farmd.findings.catalogue.replica import DATA_PATH_CALL_FAILED
-from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.kernel_mounts import BindMounts
-from farmd.mirror.datapath.native import library, pattern_lines
 from farmd.mirror.protocol.acks import AckMode
 from farmd.model.transitions import BEGIN, Transitions
+from farmd.trees.beneath import pack
+from farmd.trees.native import library, pattern_lines
 
 
 class MountState(StrEnum):

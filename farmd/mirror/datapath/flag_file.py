@@ -20,7 +20,7 @@ from pathlib import Path
 from farmd.base.files.durable import write_all
 from farmd.base.files.handles import scoped
 from farmd.base.files.slots import reserve
-from farmd.mirror.datapath.beneath import SuppressGone, open_regular
+from farmd.trees.beneath import SuppressGone, open_regular
 
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")

@@ -36,9 +36,9 @@ from farmd.findings.catalogue.directories import (
     LOOP_DEVICES_TAKEN,
     NO_LOOP_DEVICES,
 )
-from farmd.mirror.datapath.beneath import open_regular
 from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
 from farmd.mirror.datapath.mount_places import fuse_point
+from farmd.trees.beneath import open_regular
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"

@@ -37,9 +37,9 @@ from farmd.findings.catalogue.directories import (
     NO_ROOM_TO_COPY,
     REMOVAL_INTERRUPTED,
 )
-from farmd.mirror.datapath.beneath import remove_tree
 from farmd.mirror.datapath.image import BLOCK_BYTES, OPTIONS, loop_on, open_image
 from farmd.mirror.datapath.kernel_mounts import without_links
+from farmd.trees.beneath import remove_tree
 
 PACKING, UNPACKING = "packing", "unpacking"
 """The names of the two marker files."""

@@ -37,11 +37,11 @@ from farmd.mirror.node.local.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.monitors.programs import who_uses
 from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
-from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.mirror.resync.checksum import PassMode
 from farmd.model.agent_status import PromotionAdvice
+from farmd.model.generation import BLANK, Generation
+from farmd.trees.checksum import PassMode
 
 REQUEST_S = 40.0
 """Seconds for which a caller waits until the core has carried out a request."""

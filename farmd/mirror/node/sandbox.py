@@ -36,8 +36,8 @@ from farmd.base.net.rpc_format import Message, answer_line
 from farmd.findings.catalogue.agent import SANDBOX_FAILED
 from farmd.mirror.datapath.image import mount_device
 from farmd.mirror.datapath.kernel_mounts import bind, remount
-from farmd.mirror.datapath.native import library
-from farmd.mirror.resync.attributes import give_owner_and_mode
+from farmd.trees.attributes import give_owner_and_mode
+from farmd.trees.native import library
 
 _HIDDEN_FOLDERS = ("/tmp", "/var/tmp", "/run", "/var/log", "/dev/shm")
 _AT_FDCWD, _AT_RECURSIVE, _MOUNT_ATTR_RDONLY = -100, 0x8000, 1

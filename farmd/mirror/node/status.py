@@ -45,11 +45,11 @@ from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.local.disk import is_image_full, names_errno, why_unwritable
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.generation import BLANK, Cause, History
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, Why
-from farmd.mirror.resync.checksum import PHASES, PassProgress
 from farmd.model.agent_status import AgentPeer, AgentStatus, PromotionAdvice
+from farmd.model.generation import BLANK, Cause, History
+from farmd.trees.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5
 _SNAPSHOT_CHECK_S = 0.2

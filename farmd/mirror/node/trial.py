@@ -40,13 +40,13 @@ from farmd.findings.catalogue.agent import (
     STANDBY_TEST_ABORTED,
     STANDBY_TEST_INTERRUPTED,
 )
-from farmd.mirror.datapath.beneath import remove_private
 from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
-from farmd.mirror.datapath.native import MOST_PIECES
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import CheckedPath, Sandbox
+from farmd.trees.beneath import remove_private
+from farmd.trees.native import MOST_PIECES
 
 _CLONE, _INSIDE = "trial", "farmd-clone"
 _MOST_CHARACTERS = 300

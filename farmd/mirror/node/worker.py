@@ -32,9 +32,9 @@ from farmd.base import libc
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message, answer_line, event_line
 from farmd.findings.catalogue.replica import DATA_PATH_FAILED, SEE_LOG
-from farmd.mirror.datapath.native import library
 from farmd.mirror.node.local.mounting import Mounting
 from farmd.mirror.node.local.receiving import Receiving
+from farmd.trees.native import library
 
 _NAME = "the mirror's child process"
 _PR_SET_IO_FLUSHER = 57

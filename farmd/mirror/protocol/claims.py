@@ -17,7 +17,6 @@ has taken over, when a resync of this copy ends, and when this copy is given up.
 from __future__ import annotations
 
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Disconnect,
@@ -28,11 +27,12 @@ from farmd.mirror.protocol.commands import (
     StopReceiving,
     StopServing,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, Generation, knows
 from farmd.mirror.protocol.messages import Done, Resigned
 from farmd.mirror.protocol.refusals import denied
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
+from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.generation import BLANK, Cause, Generation, knows
 
 
 def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:

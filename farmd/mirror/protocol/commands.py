@@ -17,10 +17,10 @@ from enum import StrEnum
 
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Claim
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest
+from farmd.model.arbiter import Claim
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ arbiter run, one node can be promoted, if need be with `--accept`.
 **Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
 may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. With
-`--arbiter operator` there is no shared register: each node keeps its own (see `arbiter`). The guarantees then hold only
+`--arbiter operator` there is no shared register: each node keeps its own (`model.arbiter`). The guarantees then hold only
 if the administrator promotes the right node.
 
 **Rules.**
@@ -92,7 +92,6 @@ from farmd.mirror.protocol.events import (
     ServingEnded,
     VerifyEnded,
 )
-from farmd.mirror.protocol.generation import knows
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, MirrorMessage, Resigned, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord
@@ -100,6 +99,7 @@ from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
+from farmd.model.generation import knows
 
 
 class MirrorCore:

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol import claims, refusals, resigning, source
-from farmd.mirror.protocol.arbiter import ClaimReason, Register
 from farmd.mirror.protocol.commands import Verify
-from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.requests import (
     Accept,
     Demote,
@@ -23,6 +21,8 @@ from farmd.mirror.protocol.requests import (
     VerifyRequest,
 )
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
+from farmd.model.arbiter import ClaimReason, Register
+from farmd.model.generation import BLANK
 
 
 def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:

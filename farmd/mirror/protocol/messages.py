@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
+from farmd.model.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
 from farmd.model.nodes import NodeId
 
 RESTORED_GAP = 2

@@ -13,8 +13,8 @@ import struct
 import zlib
 from dataclasses import dataclass
 
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason
-from farmd.mirror.protocol.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
+from farmd.model.arbiter import Claim, ClaimReason
+from farmd.model.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
 from farmd.model.nodes import NodeId
 
 SLOT_BYTES = 4096

@@ -10,7 +10,6 @@ from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Claim, Register
 from farmd.mirror.protocol.commands import (
     Flush,
     MirrorCommand,
@@ -22,10 +21,11 @@ from farmd.mirror.protocol.commands import (
     SendToPeer,
     SetGate,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import Accept, Demote, MirrorRequest, Promote, Stop
+from farmd.model.arbiter import Claim, Register
+from farmd.model.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.model.nodes import NodeId
 from farmd.model.transitions import ANY, BEGIN, Transitions
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Register
-from farmd.mirror.protocol.generation import BLANK, History, Relation, newer
 from farmd.mirror.protocol.handshake import compare
 from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.record import MirrorRecord
@@ -29,6 +27,8 @@ from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 from farmd.model.agent_status import PromotionAdvice
+from farmd.model.arbiter import Register
+from farmd.model.generation import BLANK, History, Relation, newer
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from farmd.mirror.connection.keys import Keys
-from farmd.mirror.connection.tls import pumped
-from farmd.mirror.resync.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress
+from farmd.channel.keys import Keys
+from farmd.channel.tls import pumped
+from farmd.trees.checksum import ChecksumRun, Difference, Options, PassMode, PassProgress
 
 MAX_FINDINGS = 20_000
 MAX_FINDING_BYTES = 2 << 20

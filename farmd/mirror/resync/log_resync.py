@@ -28,12 +28,12 @@ from farmd.mirror.activitylog.extents import BLOCK_BYTES, BLOCKS_PER_EXTENT, EXT
 from farmd.mirror.activitylog.inode_paths import InodePaths, Unfindable, extents_of_names, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
 from farmd.mirror.activitylog.ranges import Range
-from farmd.mirror.datapath.beneath import DISK_ERRORS
-from farmd.mirror.datapath.native import excludes
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Meta, Op, path_from
 from farmd.mirror.resync.pace import RateLimiter
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import AFTER_FAILURE, ResyncStep, resync_steps
+from farmd.trees.beneath import DISK_ERRORS
+from farmd.trees.native import excludes
 
 _QUICK_S = 0.25
 """If a round takes less than this many seconds and skips no file, the last round follows."""

@@ -19,8 +19,9 @@ from farmd.base.files.durable import write_all
 from farmd.findings.catalogue.resync import CHANGE_NOT_APPLIED
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inode_paths import join
-from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.native import (
+from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
+from farmd.trees import attributes, beneath
+from farmd.trees.native import (
     DIGEST_BYTES,
     digest_blocks,
     excludes,
@@ -29,8 +30,6 @@ from farmd.mirror.datapath.native import (
     punch,
     write_keeping_holes,
 )
-from farmd.mirror.resync import attributes
-from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _MOST_MISSING = 100

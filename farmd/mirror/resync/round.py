@@ -27,12 +27,11 @@ from farmd.mirror.activitylog.activitylog import Batch
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import FoundInode, InodePaths, Unfindable, join
 from farmd.mirror.activitylog.ranges import Range
-from farmd.mirror.datapath import beneath
-from farmd.mirror.datapath.beneath import sync_file_system
-from farmd.mirror.datapath.native import excludes
-from farmd.mirror.resync import attributes
 from farmd.mirror.resync.contents import FileSender
 from farmd.mirror.resync.frames import FieldsOf, FrameSocket, Op, path_from
+from farmd.trees import attributes, beneath
+from farmd.trees.beneath import sync_file_system
+from farmd.trees.native import excludes
 
 SMALL_BYTES = 1 << 20
 """The log's entry (*extent*) for a directory also covers its files up to this size, if they have only one name.

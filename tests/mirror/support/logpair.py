@@ -20,9 +20,9 @@ from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.log_manager import CHECKPOINT_S
-from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path
+from farmd.trees.native import excludes
 from tests.mirror.support.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 

@@ -22,8 +22,8 @@ from farmd.daemon.modules.readiness import PairReadiness
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
-from farmd.mirror.protocol.arbiter import Claim, Register, RegisterAnswer
 from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.arbiter import Claim, Register, RegisterAnswer
 from farmd.model.nodes import NodeId
 from farmd.model.view import VoterSet
 from farmd.modules import takeover

@@ -11,6 +11,7 @@ from typing import Any
 
 from farmd.base import waiting
 from farmd.base.files.writer import PatientWriter
+from farmd.channel.keys import Keys
 from farmd.checks import watch
 from farmd.daemon.membership import third_vote
 from farmd.daemon.modules.footprint import FootprintMonitor
@@ -20,7 +21,6 @@ from farmd.daemon.runtime import process
 from farmd.daemon.runtime.controller import StepResult
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
-from farmd.mirror.connection.keys import Keys
 from farmd.mirror.node import status
 from farmd.mirror.node.arbitration import readiness
 from farmd.modules import catalogue, checking, memory

@@ -13,11 +13,9 @@ from farmd.mirror.activitylog.activitylog import ActivityLog, Batch
 from farmd.mirror.activitylog.extents import Bitmap, Extent
 from farmd.mirror.protocol import claims, execution, source, target
 from farmd.mirror.protocol.acks import AckGate, AckMode
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import ClearActivityLog, Flush, Persist, StartReceiving
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import MirrorInput, PeerSaid
-from farmd.mirror.protocol.generation import Cause, Generation
 from farmd.mirror.protocol.messages import BecomeTarget, Done
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
@@ -28,6 +26,8 @@ from farmd.mirror.resync.log_resync import LogResync
 from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import ResyncProgress, ResyncStep
+from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.generation import Cause, Generation
 from farmd.model.nodes import NodeId
 from tests.sim.mirror import datapath
 from tests.sim.mirror import world as world_module

@@ -11,11 +11,11 @@ from bench.mirror_model import caught
 from farmd.mirror.activitylog.activitylog import EXTENT_TRANSITIONS
 from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.commands import ReadRegister
 from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.requests import Demote, Promote
 from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
+from farmd.model.arbiter import Register
 from farmd.model.transitions import BEGIN
 from tests.sim.arrows import differences, gone
 from tests.sim.batches import batches

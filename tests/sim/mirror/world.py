@@ -11,7 +11,6 @@ from typing import TypeVar
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.datapath.filesystem import MountState
 from farmd.mirror.protocol.acks import AckMode
-from farmd.mirror.protocol.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     MirrorCommand,
@@ -30,11 +29,12 @@ from farmd.mirror.protocol.events import (
     RegisterRead,
     Requested,
 )
-from farmd.mirror.protocol.generation import Relation, relation
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
+from farmd.model.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
+from farmd.model.generation import Relation, relation
 from farmd.model.nodes import NodeId
 from tests.sim.mirror.datapath import Op, SimDataPath
 from tests.sim.mirror.disk import MIRROR, Cell, Disk, JournalFile, RecordFile

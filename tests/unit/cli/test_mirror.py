@@ -29,9 +29,9 @@ from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.datapath.removal import remove
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
+from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
 from tests.unit.cli.failing import fails

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from farmd.config.mirror.exclusions import fault
-from farmd.mirror.datapath.native import excludes
+from farmd.trees.native import excludes
 
 
 @pytest.mark.parametrize(

@@ -25,8 +25,6 @@ from farmd.mirror.activitylog.extents import (
     touched,
 )
 from farmd.mirror.connection.peer import ConnectionKind
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
-from farmd.mirror.protocol.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
 from farmd.mirror.protocol.messages import (
     BecomeTarget,
     Consistent,
@@ -40,9 +38,11 @@ from farmd.mirror.protocol.messages import (
     encode,
 )
 from farmd.mirror.protocol.record import MAX_BASES, SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
-from farmd.mirror.resync.checksum import PassProgress
 from farmd.mirror.resync.round import SMALL_BYTES
+from farmd.model.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
+from farmd.model.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
 from farmd.model.nodes import NodeId
+from farmd.trees.checksum import PassProgress
 
 MIRROR = bytes(range(16))
 U64 = st.integers(0, (1 << 64) - 1)

@@ -24,6 +24,7 @@ import pytest
 
 from farmd.base.errors import Refused, TimedOut
 from farmd.base.net.rpc import Line
+from farmd.channel.keys import WITNESS, Keys, make
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.daemon.mirrors import registers
@@ -32,7 +33,6 @@ from farmd.daemon.runtime import engine as supervisor
 from farmd.findings.catalogue.members import QUORUM_IS_THERE
 from farmd.findings.catalogue.registers import NO_MAJORITY_ANSWERS
 from farmd.host.launch import PlainProcesses
-from farmd.mirror.connection.keys import WITNESS, Keys, make
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import at_port
 from farmd.model.view import Ballot, Voters, VoterSet, first_voter_set, voter_set_of_one

@@ -11,8 +11,8 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.clock import boot_ns
+from farmd.channel.keys import make_from_farm
 from farmd.config.shared_paths import SharedPath
-from farmd.mirror.connection.keys import make_from_farm
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
 from farmd.sync.publication import Publication, SyncRequest
 from farmd.sync.sandbox import in_thread

@@ -22,8 +22,8 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
-from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
+from farmd.model.generation import BLANK
 
 _POLL_S = 2.0
 _READ_S = 10.0

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The arbiters that a node can ask to change the mirror's register: itself, the farm's voters, a witness, or a store.
 
-`farmd.mirror.protocol.arbiter` says what the register is for and how a claim is decided.
+`farmd.model.arbiter` says what the register is for and how a claim is decided.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import Protocol
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.slots import read_slots, write_slots
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.channel.keys import WITNESS, Keys
 from farmd.config.mirror.reader import MirrorConfig, address, voter_places
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
-from farmd.mirror.connection.keys import WITNESS, Keys
 from farmd.mirror.node.local.disk import NO_ROOM
-from farmd.mirror.protocol.arbiter import (
+from farmd.model.arbiter import (
     Claim,
     ForeignRegister,
     Register,
@@ -30,7 +30,7 @@ from farmd.mirror.protocol.arbiter import (
     encode_register,
     own_register_after,
 )
-from farmd.mirror.protocol.generation import Generation
+from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
 from farmd.registers.opening import RenewingStore

@@ -11,10 +11,10 @@ from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_UNREACHABLE, 
 from farmd.findings.finding import Finding
 from farmd.mirror.node.arbitration.arbiters import Arbiter
 from farmd.mirror.node.context import AgentContext
-from farmd.mirror.protocol.arbiter import ClaimReason
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
 from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.arbiter import ClaimReason
 
 _CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""

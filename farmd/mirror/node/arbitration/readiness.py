@@ -38,17 +38,17 @@ from farmd.findings.catalogue.agent import (
 )
 from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
-from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
 from farmd.mirror.node.context import AgentContext
 from farmd.mirror.node.local.disk import why_unwritable
 from farmd.mirror.protocol.acks import AckMode
-from farmd.mirror.protocol.arbiter import Register
 from farmd.mirror.protocol.events import PeerUnwritable
-from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.arbiter import Register
+from farmd.model.generation import BLANK
+from farmd.trees.native import excludes
 
 _REGISTER = "register"
 """The name of the message."""

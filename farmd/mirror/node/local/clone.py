@@ -26,10 +26,10 @@ from farmd.base.files.handles import OpenFd, scoped
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
 from farmd.mirror.activitylog.ranges import layout
-from farmd.mirror.datapath.beneath import SuppressGone, open_below, open_regular, remove_tree
-from farmd.mirror.datapath.native import PIECE_BYTES, PIECES
 from farmd.mirror.node.local.snapshot import FICLONE, mkdir_and_test_sharing
-from farmd.mirror.resync import attributes
+from farmd.trees import attributes
+from farmd.trees.beneath import SuppressGone, open_below, open_regular, remove_tree
+from farmd.trees.native import PIECE_BYTES, PIECES
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000

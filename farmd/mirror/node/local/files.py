@@ -9,16 +9,16 @@ from pathlib import Path
 
 from farmd.base.clock import boot_ns
 from farmd.base.files.durable import sync_folder
+from farmd.channel.keys import Keys
 from farmd.config.mirror.reader import FIRST_SOCKET, MirrorConfig, remember
-from farmd.mirror.connection.keys import Keys
 from farmd.mirror.datapath import covers, directories, directory_identity
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.node.local import disk, journal
-from farmd.mirror.protocol.generation import BLANK
 from farmd.mirror.protocol.state import MirrorSettings
+from farmd.model.generation import BLANK
 from farmd.model.nodes import NodeId
 
 _S = 1_000_000_000

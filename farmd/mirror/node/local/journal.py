@@ -22,12 +22,12 @@ from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journal_file import clear, load
-from farmd.mirror.datapath.beneath import file_systems, sync_each
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.log_resync import differences_by_path
+from farmd.trees.beneath import file_systems, sync_each
 
 FILE = "journal"
 

@@ -22,13 +22,13 @@ from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, M
 from farmd.config.toml_text import read_text
 from farmd.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
 from farmd.mirror.datapath import covers, directories, directory_identity
-from farmd.mirror.datapath.beneath import remove_private
 from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
 from farmd.mirror.node.local.snapshot import FILES
+from farmd.trees.beneath import remove_private
 
 
 def take_next_layout(folder: Path) -> None:

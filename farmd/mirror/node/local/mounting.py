@@ -19,12 +19,12 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
+from farmd.channel.keys import Keys
+from farmd.channel.tls import secured
 from farmd.findings.catalogue.replica import RESYNC_ENDED
 from farmd.findings.catalogue.resync import CHANGED_FILE_UNREADABLE, PATH_TOO_LONG, MustCompareAll
 from farmd.mirror.activitylog.inode_paths import hides_unreadable, names_of
 from farmd.mirror.activitylog.log_manager import LogManager
-from farmd.mirror.connection.keys import Keys
-from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.filesystem import (
     DataEvent,
     MirrorFileSystem,
@@ -32,11 +32,11 @@ from farmd.mirror.datapath.filesystem import (
     MountState,
     Tls,
 )
-from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.background import Background
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_resync import LogResync, LogResyncResult
+from farmd.trees.native import excludes
 
 
 class Mounting:

@@ -30,15 +30,15 @@ from farmd.base.waiting import in_loose_thread
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.findings.catalogue.resync import OWN_FILES_IN_THE_WAY
 from farmd.findings.finding import Finding
-from farmd.mirror.datapath.beneath import remove_private, sync_file_system
 from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import without_links
-from farmd.mirror.datapath.native import excludes
 from farmd.mirror.node.local.snapshot import mkdir_and_test_sharing, walk
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.mirror.resync.attributes import give_owner_and_mode
+from farmd.trees.attributes import give_owner_and_mode
+from farmd.trees.beneath import remove_private, sync_file_system
+from farmd.trees.native import excludes
 
 _SET_ASIDE, _UNFINISHED, _FILES = "set-aside", "setting-aside", "farmd-files"
 _ALL = 0

@@ -32,17 +32,17 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import Message
+from farmd.channel.keys import Keys
+from farmd.channel.tls import secured
 from farmd.findings.catalogue.resync import OtherEndFailed
-from farmd.mirror.connection.keys import Keys
-from farmd.mirror.connection.tls import secured
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
-from farmd.mirror.datapath.native import pause_received, written_pieces
 from farmd.mirror.node.local.background import Background
-from farmd.mirror.resync.checksum import Options, PassMode, Reads
 from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_target import LogResyncTarget
+from farmd.trees.checksum import Options, PassMode, Reads
+from farmd.trees.native import pause_received, written_pieces
 
 _PROGRESS_S = 0.5
 """Seconds between two events `progress`."""

@@ -37,13 +37,13 @@ from farmd.base.files.links import private_folder, shut_out_others
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.replica import SEE_LOG, SNAPSHOT_GONE, SNAPSHOT_INCOMPLETE, SNAPSHOT_UNREADABLE
-from farmd.mirror.datapath.beneath import remove_private, remove_tree, sync_file_system
 from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.kernel_mounts import without_links
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.mirror.resync.checksum import ChecksumRun, Options, PassMode
+from farmd.model.generation import Generation
+from farmd.trees.beneath import remove_private, remove_tree, sync_file_system
+from farmd.trees.checksum import ChecksumRun, Options, PassMode
 
 FICLONE = 0x40049409
 FILES = "farmd-files"

@@ -27,9 +27,9 @@ from farmd.mirror.node.replication.resync import (
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.requests import MirrorRequest, ResyncRequest, VerifyRequest
-from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode, Reads
 from farmd.mirror.resync.frames import WRITE_LESS
 from farmd.mirror.resync.recheck import is_unchanged_since, paths_to_recheck
+from farmd.trees.checksum import Difference, DifferenceKind, PassMode, Reads
 
 _NAMES_SHOWN = 500
 _RECHECK_TRIES = 3

@@ -16,7 +16,7 @@ from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath.copy_state import VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.mirror.protocol.generation import History
+from farmd.model.generation import History
 
 _VERIFIED = "verified"
 _log = logging.getLogger(__name__)

@@ -37,10 +37,10 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import path_of, scoped, through
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
+from farmd.channel.keys import node_name
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import CLONE_NOT_IN_SYNC, NOT_RECEIVING
 from farmd.mirror.connection.control import MESSAGE_NAME
-from farmd.mirror.connection.keys import node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
 from farmd.mirror.node.local.child import ChildProcess
@@ -48,7 +48,7 @@ from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal, as_memory_file
 from farmd.mirror.node.local.snapshot import CopySnapshot
-from farmd.mirror.resync.checksum import PassMode, PassProgress, Reads
+from farmd.trees.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
 _MOST_WAITING = 16

@@ -57,9 +57,9 @@ from farmd.findings.catalogue.operations import REVISION_LATE_BEHIND
 from farmd.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
 from farmd.joining import farm_text
 from farmd.joining.token import JoinToken
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.callers import AccessRole, Caller
+from farmd.model.generation import Generation
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.rules import Address
 from farmd.model.view import Ballot, ConfigId, VoterSet

@@ -16,8 +16,8 @@ from farmd.base.errors import Refused, TimedOut
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.daemon.modules import removed
 from farmd.daemon.runtime.controller import UNTIL_WOKEN
-from farmd.mirror.protocol.generation import Cause, Generation, HistoryEntry
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
+from farmd.model.generation import Cause, Generation, HistoryEntry
 from farmd.model.nodes import NodeId
 from farmd.modules import memory
 from farmd.revisions import folder

@@ -32,8 +32,8 @@ from farmd.mirror.activitylog.extents import (
 )
 from farmd.mirror.activitylog.journal import JOURNAL_BLOCK_BYTES, JournalDamaged
 from farmd.mirror.activitylog.journal_file import HALF_BYTES, JournalFile, clear, load
-from farmd.mirror.datapath.beneath import pack
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem
+from farmd.trees.beneath import pack
 from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))

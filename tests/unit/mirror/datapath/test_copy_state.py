@@ -18,12 +18,12 @@ from farmd.base import libc
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE
 from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
-from farmd.mirror.datapath.beneath import open_below, open_regular
 from farmd.mirror.datapath.copy_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
+from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
+from farmd.trees.beneath import open_below, open_regular
 from tests.raising import raises_variant
 
 _HALF_SYNCED = encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0)

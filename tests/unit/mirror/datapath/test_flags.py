@@ -12,7 +12,7 @@ from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.replication.last_verify import LastVerify
-from farmd.mirror.protocol.generation import Cause, Generation, HistoryEntry
+from farmd.model.generation import Cause, Generation, HistoryEntry
 from farmd.model.nodes import NodeId
 
 LED_BY_ONE = (HistoryEntry(Generation(1, 11), NodeId(1), 0, next(iter(Cause))),)

@@ -53,7 +53,6 @@ from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import Resync, RunningWork, TooManyFindings
 from farmd.mirror.node.status import _findings, _last_failure, _why
 from farmd.mirror.node.worker import ChildLoop
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Disconnect,
@@ -78,13 +77,14 @@ from farmd.mirror.protocol.events import (
     Requested,
     ServingEnded,
 )
-from farmd.mirror.protocol.generation import Generation
 from farmd.mirror.protocol.messages import Hello, TargetReady, encode
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
-from farmd.mirror.resync.checksum import Difference, DifferenceKind, PassMode
+from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
+from farmd.trees.checksum import Difference, DifferenceKind, PassMode
 from tests.raising import raises_variant
 from tests.unit.hurried_loop import HurriedLoop
 

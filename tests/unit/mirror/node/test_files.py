@@ -27,6 +27,7 @@ from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import opened
 from farmd.base.net.tls import unchecked
+from farmd.channel.keys import WITNESS, Keys, make, make_from_farm, node_name
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, check, load, save
 from farmd.daemon.mirrors.registers import keys_of
@@ -43,18 +44,16 @@ from farmd.findings.catalogue.mirror_settings import MIRROR_EXISTS, MIRROR_PORT_
 from farmd.findings.catalogue.registers import WITNESS_HAS_OTHER_KEYS
 from farmd.findings.catalogue.replica import RECORD_DAMAGED
 from farmd.findings.catalogue.tools import FOLDER_EXISTS
-from farmd.mirror.connection.keys import WITNESS, Keys, make, make_from_farm, node_name
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath import directories
 from farmd.mirror.node.arbitration.arbiters import OperatorArbiter, StoreArbiter
 from farmd.mirror.node.local import disk
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, ForeignRegister, Register, RegisterAnswer, encode_register
 from farmd.mirror.protocol.events import MirrorInput
-from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
-from farmd.mirror.resync.checksum import Options, PassMode
 from farmd.mirror.resync.checksum_pass import ChecksumPass
+from farmd.model.arbiter import Claim, ClaimReason, ForeignRegister, Register, RegisterAnswer, encode_register
+from farmd.model.generation import BLANK, Generation
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.view import Ballot
 from farmd.registers import server
@@ -66,6 +65,7 @@ from farmd.registers.voter_disk import ALONE, VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.rekeying import KeyStep, after
+from farmd.trees.checksum import Options, PassMode
 from tests.raising import raises_variant
 
 MIRROR = bytes(range(16))

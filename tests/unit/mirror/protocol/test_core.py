@@ -31,15 +31,6 @@ from farmd.findings.catalogue.roles import (
 from farmd.findings.finding import FindingKind
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.arbiter import (
-    Claim,
-    ClaimReason,
-    Register,
-    RegisterAnswer,
-    decide,
-    decide_by_operator,
-    own_register_after,
-)
 from farmd.mirror.protocol.commands import (
     Checkpoint,
     ClaimRegister,
@@ -85,12 +76,21 @@ from farmd.mirror.protocol.events import (
     ServingEnded,
     VerifyEnded,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
 from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
+from farmd.model.arbiter import (
+    Claim,
+    ClaimReason,
+    Register,
+    RegisterAnswer,
+    decide,
+    decide_by_operator,
+    own_register_after,
+)
+from farmd.model.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
 from farmd.model.nodes import NodeId
 from tests.raising import assert_kind, assert_variant
 

@@ -16,9 +16,9 @@ from farmd.mirror.protocol.events import (
     PeerSaid,
     Requested,
 )
-from farmd.mirror.protocol.generation import BLANK, Generation
 from farmd.mirror.protocol.messages import BecomeTarget
 from farmd.mirror.protocol.requests import ResyncRequest
+from farmd.model.generation import BLANK, Generation
 from tests.unit.mirror.protocol.test_core import PEER, _primary, _said, _synced
 
 FOUND = CopiesDisputed(True)

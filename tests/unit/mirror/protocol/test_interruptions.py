@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from farmd.findings.catalogue.roles import REPLICA_STALE, WRONG_ROLE
-from farmd.mirror.protocol.arbiter import Claim, ClaimReason, Register, decide
 from farmd.mirror.protocol.commands import Disconnect, MarkEverything, RequestDone, StartServing
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.events import (
@@ -23,10 +22,11 @@ from farmd.mirror.protocol.events import (
     ResyncSent,
     ServingEnded,
 )
-from farmd.mirror.protocol.generation import BLANK, Cause, Generation
 from farmd.mirror.protocol.messages import Done, TargetReady
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase
+from farmd.model.arbiter import Claim, ClaimReason, Register, decide
+from farmd.model.generation import BLANK, Cause, Generation
 from tests.unit.mirror.protocol.test_core import (
     G1,
     G2,

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Iterator
 
 from farmd.base.errors import PeerError, reason
+from farmd.channel.keys import Keys, check_name
 from farmd.findings.catalogue.agent import MIRROR_TLS_FAILED
-from farmd.mirror.connection.keys import Keys, check_name
 
 _CHUNK = 256 * 1024
 _HANDSHAKE_S = 5.0

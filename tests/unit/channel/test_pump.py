@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from farmd.mirror.connection import tls
-from farmd.mirror.connection.keys import Keys, make, node_name
+from farmd.channel import tls
+from farmd.channel.keys import Keys, make, node_name
 
 
 def _send_until_full(sock: socket.socket, keys: Keys, full: socket.socket) -> int:

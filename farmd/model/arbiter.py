@@ -17,7 +17,7 @@ import zlib
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.mirror.protocol.generation import BLANK, Generation
+from farmd.model.generation import BLANK, Generation
 from farmd.model.nodes import NodeId
 
 _FILE = struct.Struct("<8sH6xQQQB7x16s")

@@ -13,8 +13,8 @@ import stat
 from typing import Any
 
 from farmd.base.files import handles
-from farmd.mirror.datapath.beneath import SuppressGone
-from farmd.mirror.datapath.native import checked, library
+from farmd.trees.beneath import SuppressGone
+from farmd.trees.native import checked, library
 
 Attributes = dict[str, Any]
 

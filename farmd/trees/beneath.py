@@ -24,7 +24,7 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.base.files.links import open_folder
-from farmd.mirror.datapath.native import checked, library
+from farmd.trees.native import checked, library
 
 _HEAD = struct.Struct("=Ii")
 _TYPE = struct.Struct("<I")
