@@ -17,7 +17,7 @@ arbiter run, one node can be promoted, if need be with `--accept`.
 **Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
 may fail in any way, nodes may crash at any time, and each may wrongly believe that the other is dead. With
-`--arbiter operator` there is no shared register: each node keeps its own (`model.arbiter`). The guarantees then hold only
+`--arbiter operator` there is no shared register: each node keeps its own. The guarantees then hold only
 if the administrator promotes the right node.
 
 **Rules.**
