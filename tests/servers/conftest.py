@@ -14,6 +14,7 @@ import pytest
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
 from tests.lab.conftest import lab_name
+from tests.servers.cloning import Servers
 
 MakeServers = Callable[..., Lab]
 
@@ -28,10 +29,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def _maker() -> Iterator[MakeServers]:
     labs: list[Lab] = []
 
-    def make(count: int, **shape: Any) -> Lab:
-        lab = Lab(LabPlan(name=lab_name(), nodes=count, servers=True, **shape))
+    def make(count: int, *, clone_of=None, **shape: Any) -> Lab:
+        lab = Servers(LabPlan(name=lab_name(), nodes=count, servers=True, **shape))
         labs.append(lab)
-        lab.up()
+        if clone_of:
+            lab.up_as_clone(clone_of, newest_package())
+        else:
+            lab.up()
         return lab
 
     yield make
@@ -41,7 +45,10 @@ def _maker() -> Iterator[MakeServers]:
 
 @pytest.fixture
 def make_servers() -> Iterator[MakeServers]:
-    """Builds a lab of so many bare servers, booted; further arguments are `LabPlan`'s."""
+    """Builds a lab of so many bare servers, booted; further arguments are `LabPlan`'s.
+
+    With `clone_of`, such as `database.form_farm`, they are the cluster that this function makes, after a restart.
+    """
     yield from _maker()
 
 

@@ -151,6 +151,13 @@ def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:
     add_database(lab)
 
 
+def protected(make_servers) -> Lab:
+    """Return a clone of three servers as `protect` leaves them."""
+    lab = make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=protect)
+    in_order(lab, "node1")
+    return lab
+
+
 def add_database(lab: Lab) -> None:
     """The same in a farm that is there."""
     must(lab, "node1", "sh", "-c", PREPARE)
