@@ -28,11 +28,11 @@ _SESSION, _TOKEN = "session.", "token."
 class Authenticator:
     """Identifies callers. A server in no cluster has no key, so it accepts no pass from the network."""
 
-    def __init__(self, ring: KeyRing | None = None) -> None:
+    def __init__(self, ring: KeyRing | None = None, may_administer: Callable[[str], bool] = lambda _: True) -> None:
         self._ring = ring
         self.accounts: Accounts = {}
         """As `farmd.daemon.admin.users` keeps them."""
-        self.may_administer: Callable[[str], bool] = lambda _: True
+        self.may_administer = may_administer
         """Whether commands of administrators are taken from this address of the network now."""
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:

@@ -46,6 +46,7 @@ from farmd.daemon.network.setup import write_ahead
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -96,6 +97,8 @@ class LocalFarm:
             maps_are_new=is_new,
             before_voter_set=None if registers is None else registers.before_voter_set,
         )
+        self._eligibility = Eligibility(config, engine)
+        daemon.add(self._eligibility)
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         daemon.add(CloneMonitor(configs, emit))
@@ -104,10 +107,10 @@ class LocalFarm:
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
-        self._modules = ModuleManager(config, engine, daemon, nodes, filter_, keys)
+        self._modules = ModuleManager(config, engine, self._eligibility, daemon, nodes, filter_, keys)
         self._modules.routes = module_routes.paths(self._modules)
         daemon.add(self._modules)
-        daemon.add(SharedPaths(config, configs.current.ring, engine, daemon))
+        daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:
             daemon.add(registers)
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))

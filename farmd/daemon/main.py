@@ -133,8 +133,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon = _daemon(arguments, config.server, nodes, config.members)
     if put_aside:
         daemon.emit("configuration.edited", put_aside)
-    daemon.guard = Authenticator(newest.ring)
-    daemon.guard.may_administer = nodes.may_administer
+    daemon.guard = Authenticator(newest.ring, nodes.may_administer)
     daemon.add(nodes)
     daemon.add(Users(config.state_dir, daemon.guard, nodes, daemon.emit))
     daemon.add(OpenIdRoutes(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.emit))

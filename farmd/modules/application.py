@@ -46,6 +46,7 @@ class ApplicationRunner:
         scripts: ScriptRunner,
         emit: Callable[[str, str, str], None],
         agents: ApplicationAgents,
+        before_start: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._agents = agents
         self._config = config
@@ -54,7 +55,7 @@ class ApplicationRunner:
         self._databases = {unit for unit in config.services if catalogue.is_database(unit)}
         self._stopping: tuple[float, str] | None = None
         """When the running stop of a service began, and what to report about it."""
-        self.before_start: Callable[[], Awaitable[None]] | None = None
+        self._before_start = before_start
         """Called before the whole application starts; not before a restart of only some of its services."""
 
     @property
@@ -135,8 +136,8 @@ class ApplicationRunner:
     async def _step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
-            if self.before_start is not None and len(services) == len(self._config.services):
-                await self.before_start()
+            if self._before_start is not None and len(services) == len(self._config.services):
+                await self._before_start()
             if not only and (failure := await self._agents.start()):
                 return failure
             for unit in services:

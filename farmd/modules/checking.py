@@ -37,13 +37,13 @@ class ModuleChecks:
         untried: UntriedChecks,
         on_news: Callable[[], None],
         agents: OcfCalls | None = None,
+        was_held: WasHeld = never_held,
     ) -> None:
         """`group`: the control group of scripts that check."""
         self._config, self._scripts, self._outside = config, scripts, outside
         self._group, self._on_news, self._agents = group, on_news, agents
         self.untried = untried
-        self.was_held: WasHeld = never_held
-        """Set for a module with a mirror. Checks that ask the application do not fail while the mirror holds it up."""
+        self._was_held = was_held
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
         self._said: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
@@ -167,9 +167,6 @@ class ModuleChecks:
         """Whether it says where the module should run, and is not about an application that farmd has started."""
         is_chosen_by = self._config.floating or check.weight or check.elects or check.kind is CheckKind.COMMAND
         return check.phase is CheckPhase.BEFORE and bool(is_chosen_by)
-
-    async def _was_held(self, within_s: float) -> bool:
-        return await self.was_held(within_s)
 
     def _news(self, resource: str) -> None:
         if resource in self._watches:

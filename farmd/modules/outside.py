@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Protocol
 
 from farmd.config.module.values import OtherModule
-from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
 class EmitAbout(Protocol):
@@ -31,17 +30,6 @@ class GiveClients(Protocol):
 
     def __call__(self, serves: bool, reason: str, *, is_commanded: bool) -> None:
         """`is_commanded`: no failure and no bad check is the reason. Never raises."""
-
-
-class OtherNodes(Protocol):
-    """Decides which node runs a module that runs on one node at a time."""
-
-    @property
-    def wait_reason(self) -> WaitReason:
-        """What keeps the module from running here."""
-
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state on this node, as people know it; `state` is that of its application."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from farmd.model.nodes import NodeId
-from farmd.modules.machine import ModuleState, Readiness, WaitReason
+from farmd.modules.machine import ModuleState, Readiness
 
 PATIENCE_S = 5.0
 """How long a node that has lost the others keeps the application, frozen. Its clients go at once, with its lease."""
@@ -60,11 +60,6 @@ class SingleOwner:
     _lease_s: float | None = None
     """When this node last had a lease. Before its first lease: when `poll` was first called."""
     _orphaned_s: float | None = None
-
-    @property
-    def wait_reason(self) -> WaitReason:
-        """What keeps the application from running here."""
-        return WaitReason(self.why)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """The module's state for people: SECOND if this node could run the module, but another node is chosen."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -41,7 +41,8 @@ from farmd.modules.machine import (
 )
 from farmd.modules.ocf.application import ApplicationAgents
 from farmd.modules.ocf.calls import OcfCalls
-from farmd.modules.outside import DaemonCalls, OtherNodes
+from farmd.modules.outside import DaemonCalls
+from farmd.modules.placement import Placement
 from farmd.modules.scripts import ScriptRunner
 from farmd.modules.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
@@ -57,19 +58,19 @@ clients, and the application accepts the last of its own.
 class ModuleSupervisor:
     """One module on this node, from farmd's start to its end. The application outlives it."""
 
-    def __init__(self, config: ModuleConfig, folder: Path, outside: DaemonCalls) -> None:
-        """`folder` is where the module's state and logs are kept."""
+    def __init__(
+        self,
+        config: ModuleConfig,
+        folder: Path,
+        outside: DaemonCalls,
+        place: Callable[[ModuleSupervisor], Placement] = lambda _: Placement(),
+    ) -> None:
+        """`folder` is where the module's state and logs are kept. `place` makes its placement."""
         self.config = config
         self.serving: bool | None = None
         """Whether this node has the module's clients; None until it is known."""
-        self.elsewhere: OtherNodes | None = None
-        """What other nodes do for the module, if only one runs it at a time."""
         self._subscribers: list[Callable[[], None]] = []
         self.first_mark = folder / memory.FIRST
-        self.hand_over: Callable[[], bool] = lambda: False
-        """Begins to hand the module over to its other node. Returns False if that node cannot take it now."""
-        self.is_updated: Callable[[], bool] = lambda: False
-        """Whether a package manager updates the application now. That counts as a pause."""
         self.has_begun = False
         """`begin` has ended: the supervisor knows whether the application runs, and whether it should run."""
         self.wait_reason = ""
@@ -91,8 +92,19 @@ class ModuleSupervisor:
         self.agent_calls = calls = OcfCalls(config, outside.node, self.scripts.environment, f"{group}-checks/ocf")
         self.agents = ApplicationAgents(config, calls, self.scripts, self._file)
         untried = UntriedChecks(config, self._file)
-        self.checks = ModuleChecks(config, self.scripts, outside, f"{group}-checks", untried, self._judge, calls)
-        self._application = ApplicationRunner(config, self.scripts, outside.emit, self.agents)
+        self.checks = ModuleChecks(
+            config,
+            self.scripts,
+            outside,
+            f"{group}-checks",
+            untried,
+            self._judge,
+            calls,
+            lambda s: self.placement.was_held(s),
+        )
+        self._application = ApplicationRunner(
+            config, self.scripts, outside.emit, self.agents, lambda: self.placement.before_start()
+        )
         standby_scripts = ScriptRunner(config, ControlGroup(f"{group}-standby"), folder, outside.socket)
         self._standby = StandbyScripts(config, standby_scripts, self._file, outside.emit)
         self._is_prepared = False
@@ -117,6 +129,7 @@ class ModuleSupervisor:
         """What people have commanded before `has_begun`."""
         self._has_command = asyncio.Event()
         self._emitted_state = ""
+        self.placement: Placement = place(self)  # Last, because it uses the supervisor.
 
     # -- life -------------------------------------------------------------------------------------------------------
 
@@ -285,10 +298,6 @@ class ModuleSupervisor:
         """Call `on_change` whenever the application may have started or stopped."""
         self._subscribers.append(on_change)
 
-    def call_before_start(self, call: Callable[[], Awaitable[None]]) -> None:
-        """Await `call` each time before the whole application starts."""
-        self._application.before_start = call
-
     def note_others(self, *, can: bool) -> None:
         """Whether another node could run the application now, or, in mode farm, serves its clients."""
         if self.has_begun and can is not self.machine.others_can:
@@ -342,8 +351,7 @@ class ModuleSupervisor:
         """The module's state on this node, as people know it."""
         if self.wait_reason and self._early_commands:  # STOP would say that a command to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
-        state, readiness = self.machine.state, self.machine.readiness
-        return (state, readiness) if self.elsewhere is None else self.elsewhere.standing(state, readiness)
+        return self.placement.standing(self.machine.state, self.machine.readiness)
 
     @property
     def waits_for(self) -> WaitReason:
@@ -356,9 +364,9 @@ class ModuleSupervisor:
         missing = self.wait_reason or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
         if self.standing[0] is ModuleState.SECOND and self.is_follower:
             missing = ""
-        if missing or self.elsewhere is None or self.standing[0] is not ModuleState.WAIT:
+        if missing or self.standing[0] is not ModuleState.WAIT:
             return WaitReason(missing)
-        return self.elsewhere.wait_reason
+        return self.placement.wait_reason
 
     @property
     def state(self) -> str:
@@ -389,7 +397,7 @@ class ModuleSupervisor:
 
     def _end_rest(self) -> None:
         """Try a failed start again, but not during a pause: a person may be restoring the application's files."""
-        if not (self.is_paused or self.is_updated()):
+        if not (self.is_paused or self.placement.is_updated()):
             self._execute(self.machine.rested())
 
     async def _run(self, row: object, rest_s: float) -> None:
@@ -413,7 +421,7 @@ class ModuleSupervisor:
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.emit("module.failed", f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
-            self.hand_over()  # This node retries forever after a lack, so the other node would never get its turn.
+            self.placement.hand_over()  # This node retries forever after a lack, so the other would get no turn.
         self._started = True
         self.since = utc_text()
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
@@ -459,7 +467,7 @@ class ModuleSupervisor:
 
     def _judge(self) -> None:
         """A check has news."""
-        if self.machine.state in RUNNING and (self.is_paused or self.is_updated()):
+        if self.machine.state in RUNNING and (self.is_paused or self.placement.is_updated()):
             self._settle_share()
             return
         due = self._due()
@@ -471,7 +479,7 @@ class ModuleSupervisor:
         if is_due and self.machine.busy is None and self.machine.state in RUNNING:
             # Also a swap stops the application here. It starts again where the module is allowed to run then.
             action = due.action
-            if action is ModuleAction.SWAP and not self.hand_over():
+            if action is ModuleAction.SWAP and not self.placement.hand_over():
                 action = ModuleAction.STOPSTART
             self._cause = due.cause
             why = due.why(due.action)

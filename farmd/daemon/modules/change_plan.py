@@ -18,7 +18,7 @@ from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.config.toml_text import read_text
 from farmd.daemon.modules.owners import owner_ids
-from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.plan import examine_other, refuse_closed_ports, refuse_unfit_standby, undecided
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
@@ -29,7 +29,7 @@ from farmd.model.module_options import MirrorOptions
 
 
 async def plan_change(
-    module: ModuleConfig, here: MirrorModule, wanted: MirrorOptions, config: FarmConfig, nodes: ClusterNodes
+    module: ModuleConfig, here: PrimaryStandby, wanted: MirrorOptions, config: FarmConfig, nodes: ClusterNodes
 ) -> MirrorChangePlan:
     """Plan the change on the module's primary. The text is "" if module.toml stays as it is. Raises FarmError."""
     old, me = module.pair, config.me.name

@@ -68,7 +68,7 @@ def with_layout(now: MirrorConfig, wanted: MirrorConfig) -> MirrorConfig:
 
 
 class MirrorChange:
-    """One module on one of its two nodes. `MirrorModule` calls `tend` at each of its steps."""
+    """One module on one of its two nodes. `PrimaryStandby` calls `tend` at each of its steps."""
 
     def __init__(
         self,

@@ -25,11 +25,16 @@ from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
+from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionState, unknown, unmet
 from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
+from farmd.modules.placement import Placement
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from farmd.modules.supervisor import ModuleSupervisor
@@ -47,15 +52,21 @@ _LAST_RESORT_S = 3.0
 """A node whose agents fail their probes offers itself when the module has had no owner for this long."""
 
 
-class LightModule(Controller):
-    """Tells a module's supervisor whether the view lets it run here, and tells the engine how the module is here."""
+class SingleInstance(Controller, Placement):
+    """Tells a module's supervisor whether the view lets it run here, and reports whether it could."""
 
     name = "light module"
     every_s = 0.5
     wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED)
 
     def __init__(
-        self, config: FarmConfig, supervisor: ModuleSupervisor, engine: EngineSupervisor, emit: EmitWithCause
+        self,
+        config: FarmConfig,
+        supervisor: ModuleSupervisor,
+        engine: EngineSupervisor,
+        eligibility: Eligibility,
+        emit: EmitWithCause,
+        agents: OcfAgents | None = None,
     ) -> None:
         super().__init__()
         self._config, self._supervisor, self._engine, self._emit_about = config, supervisor, engine, emit
@@ -71,7 +82,8 @@ class LightModule(Controller):
         self._hooks = ModuleHooks(supervisor, config.run_dir, emit)
         starts = map(supervisor.scripts.has, ("start_both", "start_prim", "start_sec"))
         self._has_job = bool(module.services or module.application_agents) or any(starts) or not module.floating
-        self.agents: OcfAgents | None = None
+        self._eligibility = eligibility
+        self._agents = agents
         self._owned_s = time.monotonic()
         """When the module last had an owner."""
         self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)
@@ -87,8 +99,16 @@ class LightModule(Controller):
         """As the engine said last; None before its first report."""
         self._waits_until_s = time.monotonic() + _BEGINS_S
         supervisor.machine.allowed = False
-        supervisor.elsewhere = self._owner
         supervisor.subscribe(self.wake)
+
+    @property
+    def wait_reason(self) -> WaitReason:
+        """What keeps the module from running here."""
+        return WaitReason(self._owner.why)
+
+    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+        """Return the module's state on this node, as people know it."""
+        return self._owner.standing(state, readiness)
 
     @property
     def can_move(self) -> bool:
@@ -138,7 +158,7 @@ class LightModule(Controller):
         if not self._supervisor.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
                 # So that other nodes do not wait for this node.
-                await self._engine.set_health(self._group, is_healthy=False)
+                await self._tell(report, self._waits("farmd has not begun to manage it"))
             return
         self._announce(report)
         self._preference.weigh(self._supervisor.checks.for_rules())
@@ -156,13 +176,12 @@ class LightModule(Controller):
         will = self._supervisor.last_will()
         self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
-        steps_back = machine.rests_for and seen.able - {seen.me}  # farmd lacks the means to start it here.
         self._owner.is_last_resort = self._yields_to_fitter() and not machine.waits_for
-        is_aside = self._preference.is_aside or self._owner.is_last_resort
-        able = machine.wanted and not machine.waits_for and not steps_back and not is_aside
-        # A new farmd does not call a node healthy again before its checks have answered.
-        if (seen.me in seen.able) is not able and not (able and machine.unsure):
-            await self._engine.set_health(self._group, is_healthy=bool(able), is_commanded=is_aside)
+        condition = self._condition()
+        able = condition.state is not ConditionState.UNMET
+        if not able and seen.me in seen.drained - seen.able:  # Maintenance is no failure, and earns no hold-down.
+            condition = unknown("it is drained")
+        await self._tell(report, condition)
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. For the same
@@ -177,6 +196,26 @@ class LightModule(Controller):
             self._hooks.enter(state, self._preference.priority)
         await self._strays.poll(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
+    def _condition(self) -> Condition:
+        """Return whether this node could run the module, wherever it runs now."""
+        machine = self._supervisor.machine
+        if self._preference.is_aside or self._owner.is_last_resort:
+            return self._waits("another node is preferred", is_planned=True)
+        if not machine.wanted:
+            return unmet(STANDBY_STOPPED(module=self._supervisor.config.name))
+        steps_back = machine.rests_for and self._seen.able - {self._seen.me}  # farmd lacks the means to start it here.
+        if machine.waits_for or steps_back:
+            return self._waits(machine.waits_for or machine.rests_for)
+        return unknown("a check has not answered yet") if machine.unsure else MET
+
+    def _waits(self, cause: str, *, is_planned: bool = False) -> Condition:
+        return unmet(MODULE_WAITS(module=self._supervisor.config.name, cause=cause), is_planned=is_planned)
+
+    async def _tell(self, report: EngineReport, condition: Condition) -> None:
+        """Tell the engine before the weight is given up, or the others would choose this node again."""
+        self._eligibility.report(self._group, MODULE, condition)
+        await self._eligibility.flush(report, self._group)
+
     def _yields_to_fitter(self) -> bool:
         """An unfit standby is not chosen while another node has the module, or may take it.
 
@@ -184,7 +223,7 @@ class LightModule(Controller):
         """
         if self._seen.owners:
             self._owned_s = time.monotonic()
-        return bool(self.agents and self.agents.unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
+        return bool(self._agents and self._agents.unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
         """A frozen job goes on only if it is still this node's. An owner that only gives it up stops it in order."""
@@ -214,7 +253,7 @@ class LightModule(Controller):
         seen, machine = self._seen, self._supervisor.machine
         is_recovering = report.hindrance(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
-        is_steady = is_steady and (self.agents is None or self.agents.have_passed)
+        is_steady = is_steady and (self._agents is None or self._agents.have_passed)
         if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
             (owner,) = seen.owners
             cause = f"its priority is {self._preference.priority}, and {self._names[owner]}'s is {seen.owner_weight}"

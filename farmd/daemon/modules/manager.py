@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -18,8 +18,8 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.change_plan import plan_change
-from farmd.daemon.modules.light import WILLS, LightModule
-from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.light import WILLS, SingleInstance
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import clients_here
 from farmd.daemon.modules.remote_resources import RemoteResources, remote_names
 from farmd.daemon.modules.removed import RemovedMirrors
@@ -27,9 +27,11 @@ from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
+from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult, keep_running
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -62,6 +64,7 @@ from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
+from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.warming import keep_warm
 
@@ -102,6 +105,7 @@ class ModuleManager(Controller):
         self,
         config: FarmConfig,
         engine: EngineSupervisor,
+        eligibility: Eligibility,
         daemon: DaemonContext,
         nodes: ClusterNodes,
         filter_: Filter | None,
@@ -112,12 +116,23 @@ class ModuleManager(Controller):
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
+        self._early = {module.name for module in config.modules if not is_in_force(config, module)}
+        """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
+        self.mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
+        self._trials: dict[str, StandbyTrial] = {}
+        self._pairs: dict[str, PrimaryStandby] = {}
+        self._agents: dict[str, OcfAgents] = {}
         self.shares = ModuleShares(
-            config, engine, self._emit_about, lambda name, can: self._supervisors[name].note_others(can=can)
+            config,
+            engine,
+            eligibility,
+            self._pairs,
+            self._emit_about,
+            lambda name, can: self._supervisors[name].note_others(can=can),
         )
         self._folder = folder = config.state_dir / "modules"
         self._wills = config.engine_socket.with_name(WILLS)
-        self._supervisors = {
+        self._supervisors: dict[str, ModuleSupervisor] = {
             module.name: ModuleSupervisor(
                 module,
                 folder / module.name,
@@ -130,6 +145,7 @@ class ModuleManager(Controller):
                     socket=config.api_socket,
                     node=config.me.name,
                 ),
+                partial(self._place, eligibility, filter_, keys),
             )
             for module in config.modules
             if config.me.role is Role.NODE and module.is_on(config.me.name)
@@ -138,27 +154,14 @@ class ModuleManager(Controller):
         for light in (module for module in config.modules if module.priorities):
             pairs[light.name] = tuple(node.name for node in config.nodes if light.is_on(node.name))
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self._supervisors}
-        self._early = {module.name for module in config.modules if not is_in_force(config, module)}
-        """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
-        self.mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
-        self._trials: dict[str, StandbyTrial] = {}
-        self._pairs = dict(self._join_mirrors(config, engine, nodes, filter_, keys))
         self._former: RemovedMirrors | None = None
         if self.mirrors is not None:
             known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
             self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self._emit_about, moved)
-        self._lights = {
-            name: LightModule(config, supervisor, engine, self._emitter(name))
-            for name, supervisor in self._supervisors.items()
-            if supervisor.config.has_one_owner and name not in self._early and name not in self._pairs
-        }
-        self._agents = {
-            name: OcfAgents(config, one, engine, nodes, daemon.emit)
-            for name, one in self._supervisors.items()
-            if one.config.agents and one.config.has_one_owner and name not in self._early
-        }
-        for name in self._agents.keys() & self._lights:
-            self._lights[name].agents = self._agents[name]
+        for group in config.groups:
+            if any(module.name == group.name for module in config.modules):
+                cause = "has not been checked yet" if group.name in self._supervisors else "is for other nodes"
+                eligibility.report(group.index, MODULE, unknown(f"module {group.name} {cause}"))
         self._far = [
             RemoteResources(config, one, engine, nodes)
             for one in self._supervisors.values()
@@ -167,28 +170,28 @@ class ModuleManager(Controller):
         self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
             self._local_routes.watch(name, self._supervisors.get(name))
-        self.children = (
-            self.shares,
-            self._local_routes,
-            *self._pairs.values(),
-            *self._lights.values(),
-            *self._agents.values(),
-        )
+        placements = [one.placement for one in self._supervisors.values() if isinstance(one.placement, Controller)]
+        self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
-    def _join_mirrors(
-        self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, filter_: Filter | None, keys: Path
-    ) -> Iterator[tuple[str, MirrorModule]]:
-        for name, supervisor in self._supervisors.items():
-            mirror = mirror_of(config, supervisor.config, keys)
-            if mirror is not None and self.mirrors is not None:
-                self._trials[name] = StandbyTrial(
-                    supervisor, self.mirrors.folder(name), self._daemon.launcher, self._emitter(name)
-                )
-                emit = self._emitter(name)
-                pair = MirrorModule(config, supervisor, mirror, engine, self.mirrors, nodes, emit, filter_)
-                has_rival = pair.readiness.has_rival if mirror.arbiter == "operator" else None
-                self.shares.add_pair(name, pair.readiness.is_replaced, has_rival)
-                yield name, pair
+    def _place(
+        self, eligibility: Eligibility, filter_: Filter | None, keys: Path, supervisor: ModuleSupervisor
+    ) -> Placement:
+        """Make a module's placement, and what runs beside that."""
+        config = self._config
+        name = supervisor.config.name
+        emit = self._emitter(name)
+        has_owner = supervisor.config.has_one_owner and name not in self._early
+        if has_owner and supervisor.config.agents:
+            self._agents[name] = OcfAgents(config, supervisor, self._engine, self._nodes, self._daemon.emit)
+        if (mirror := mirror_of(config, supervisor.config, keys)) is not None and self.mirrors is not None:
+            self._trials[name] = StandbyTrial(supervisor, self.mirrors.folder(name), self._daemon.launcher, emit)
+            self._pairs[name] = PrimaryStandby(
+                config, supervisor, mirror, self._engine, eligibility, self.mirrors, self._nodes, emit, filter_
+            )
+            return self._pairs[name]
+        if has_owner:
+            return SingleInstance(config, supervisor, self._engine, eligibility, emit, self._agents.get(name))
+        return Placement()
 
     @property
     def supervisors(self) -> Mapping[str, ModuleSupervisor]:
@@ -197,8 +200,7 @@ class ModuleManager(Controller):
 
     def movable(self) -> frozenset[str]:
         """Modules that run here, and go to their other node when this one is drained."""
-        joined: dict[str, MirrorModule | LightModule] = {**self._pairs, **self._lights}
-        return frozenset(name for name, one in joined.items() if one.can_move)
+        return frozenset(name for name, one in self._supervisors.items() if one.placement.can_move)
 
     async def refuse_data_loss(self) -> None:
         """Raises Refused if a drain of this node would move a module away from some of its data."""
@@ -236,8 +238,8 @@ class ModuleManager(Controller):
                     tasks.create_task(self._former.run(), name="mirrors of former modules")
                 for name, supervisor in self._supervisors.items():
                     tasks.create_task(self._begin(supervisor), name=f"module {name}")
-                for name, light in self._lights.items():
-                    tasks.create_task(self._insist(self._supervisors[name], light.run), name=f"owner of {name}")
+                    if isinstance(supervisor.placement, SingleInstance):  # It must not wait for `begin`.
+                        tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"owner of {name}")
                 for name, agents in self._agents.items():
                     tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
                 for far in self._far:
@@ -245,8 +247,7 @@ class ModuleManager(Controller):
                 for name, pair in self._pairs.items():
                     services = self._supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
-                for name, trial in self._trials.items():
-                    tasks.create_task(trial.run(), name=f"trials of {name}")
+                    tasks.create_task(self._trials[name].run(), name=f"trials of {name}")
         finally:
             for supervisor in self._supervisors.values():
                 supervisor.end()
@@ -384,7 +385,7 @@ class ModuleManager(Controller):
             await supervisor.begin()  # The supervisor then stops what an earlier version of the module left running.
         return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")
 
-    def pair(self, name: str) -> MirrorModule:
+    def pair(self, name: str) -> PrimaryStandby:
         """A module of mode mirror. Raises Refused."""
         if name not in self._pairs:
             raise NOT_A_MIRROR_MODULE.error(module=name)

@@ -37,8 +37,10 @@ from farmd.daemon.modules.replica import (
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
 from farmd.daemon.modules.updating import ApplicationUpdate
 from farmd.daemon.network.firewall import firewall_problem
+from farmd.daemon.policy.eligibility import MET, MODULE, Condition, unmet
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
@@ -53,6 +55,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_STANDBY_DRAINED,
     SWITCHOVER_STANDBY_STOPPED,
 )
+from farmd.findings.catalogue.modules import STANDBY_STOPPED
 from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
 from farmd.findings.legacy import is_about_image
@@ -61,8 +64,9 @@ from farmd.mirror.datapath.covers import backing
 from farmd.model.agent_status import AgentStatus
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
-from farmd.modules.machine import ModuleState, WaitReason
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
+from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.takeover import (
     AllowApplication,
@@ -94,7 +98,7 @@ _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 
 
-class MirrorModule(Controller):
+class PrimaryStandby(Controller, Placement):
     """Connects three things: the module's supervisor, which runs the application, its mirror, and the farm's view."""
 
     name = "mirror module"
@@ -108,6 +112,7 @@ class MirrorModule(Controller):
         supervisor: ModuleSupervisor,
         mirror: MirrorConfig,
         engine: EngineSupervisor,
+        eligibility: Eligibility,
         mirrors: Mirrors,
         nodes: ClusterNodes,
         emit: EmitWithCause,
@@ -117,6 +122,7 @@ class MirrorModule(Controller):
         super().__init__()
         self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
         self._supervisor, self._engine, self._mirrors, self._emit_about = supervisor, engine, mirrors, emit
+        self._eligibility = eligibility
         pair = supervisor.config.pair
         assert pair is not None
         self._peer = next(each for each in config.nodes if each.name in pair.nodes and each.id != config.me.id)
@@ -129,9 +135,6 @@ class MirrorModule(Controller):
             only_person=without_register(self._peer.name, mirror),
             is_fenced=config.filters,
         )
-        self.readiness = PairReadiness(
-            supervisor.config, mirrors, nodes, self._peer.name, emit, lambda: self._seen.copy.role
-        )
         self.clients = PairClients(config, supervisor.config.name, self._peer.name, nodes, filter_, self.is_standby)
         names = config.me.name, self._peer.name
         self.footprint = FootprintMonitor(supervisor, nodes, names, lambda: can_hand_over(self._seen), emit)
@@ -143,7 +146,15 @@ class MirrorModule(Controller):
         self._strays = StraySweep(supervisor)
         self._starter = MirrorStarter(mirror, mirrors, supervisor, self._checkpoint, emit)
         self.change = MirrorChange(mirror, mirrors, supervisor, nodes, self._peer.name, emit, self.wake)
-        self.readiness.not_yet_mirrored = lambda: self.change.not_yet_mirrored
+        self.readiness = PairReadiness(
+            supervisor.config,
+            mirrors,
+            nodes,
+            self.peer,
+            emit,
+            lambda: self._seen.copy.role,
+            lambda: self.change.not_yet_mirrored,
+        )
         self._alone_since_s = time.monotonic()
         self._unanswered_requests = 0
         self._peer_said = Unavailability.NONE
@@ -155,12 +166,25 @@ class MirrorModule(Controller):
         self._peer_is_first = False
         """This copy is new, and the other node has said that its files become the first copy."""
         self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
-        supervisor.elsewhere = self._machine
-        supervisor.hand_over = self._hand_over
         supervisor.subscribe(self.wake)
-        supervisor.checks.was_held = self._was_held
-        supervisor.call_before_start(self._before_start)
         mirrors.subscribe(mirror.name, MirrorsModule(pair.nodes, self.wake, self._is_stopped, self._starter.explains))
+
+    @property
+    def wait_reason(self) -> WaitReason:
+        """What keeps the module from running here."""
+        return self._machine.wait_reason
+
+    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+        """Return the module's state on this node, as people know it."""
+        return self._machine.standing(state, readiness)
+
+    def is_updated(self) -> bool:
+        """Return whether a package manager updates the application now."""
+        return self.update.is_under_way()
+
+    async def has_rival(self) -> bool:
+        """Return whether the other node is primary, too. Only a mirror without a shared register allows that."""
+        return self._mirror.arbiter == "operator" and await self.readiness.has_rival()
 
     def _is_stopped(self) -> bool:
         """On both servers."""
@@ -230,7 +254,7 @@ class MirrorModule(Controller):
         folder = self._mirrors.folder(self._mirror.name)
         return await asyncio.to_thread(lambda: str(backing(folder, load(folder).directories[0])))
 
-    async def _before_start(self) -> None:
+    async def before_start(self) -> None:
         """Raises FarmError, which fails the application's start."""
         pair = self._supervisor.config.pair
         if pair is not None and (pair.user_ids or pair.group_ids):
@@ -266,7 +290,7 @@ class MirrorModule(Controller):
         lacks_them = self._group is not None and self.clients.are_here is False
         return self.is_primary and self._seen.in_view and bool(self._supervisor.serving) and lacks_them
 
-    async def _was_held(self, within_s: float) -> bool:
+    async def was_held(self, within_s: float) -> bool:
         """See `WasHeld`. This asks anew: a freeze may have begun since the last step."""
         with suppress(FarmError):
             held_s_ago = (await self._mirrors.status(self._mirror.name)).get("held_s_ago")
@@ -296,7 +320,7 @@ class MirrorModule(Controller):
         self._shall_leave = True
         self.wake()
 
-    def _hand_over(self) -> bool:
+    def hand_over(self) -> bool:
         """A failover rule wants the other node to be primary. Returns whether the handover has begun."""
         if can := self.can_move:
             self._machine.hand_over()
@@ -430,14 +454,20 @@ class MirrorModule(Controller):
     async def _exchange_wanted(self, report: EngineReport) -> bool:
         """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
         group = self._group
-        wanted = self._supervisor.machine.wanted and (self.is_primary or not self.update.manager_pid)
         if group is None or not self._engine.goes_by_our_config(report):
             return True
-        if (report.hindrance(self._config.me.id, group) is Unavailability.NOT_WELL) is wanted:
-            await self._engine.set_health(group, is_healthy=wanted, is_commanded=True)
+        self._eligibility.report(group, MODULE, self._condition())
+        await self._eligibility.flush(report, group)
         is_heard = report.view is not None and self._peer.id in report.view.members
         self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Unavailability.NONE
         return self._peer_said < Unavailability.NOT_WELL
+
+    def _condition(self) -> Condition:
+        """Return whether this node would run the module. A standby would, and so would a primary that restarts it."""
+        name = self._supervisor.config.name
+        if self.update.manager_pid and not self.is_primary:
+            return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
+        return MET if self._supervisor.machine.wanted else unmet(STANDBY_STOPPED(module=name), is_planned=True)
 
     def _copy_of(self, status: AgentStatus) -> CopySeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))

@@ -92,12 +92,13 @@ class PairReadiness(Controller):
         peer: str,
         emit: EmitWithCause,
         role: Callable[[], CopyRole] = lambda: CopyRole.AWAY,
+        not_yet_mirrored: Callable[[], list[str]] = list,
     ) -> None:
         """`role` returns the role of this server's copy."""
         super().__init__()
         self._role, self._checked_as, self._checked_s = role, CopyRole.AWAY, 0.0
         self.finding: Finding | None = None
-        self.not_yet_mirrored: Callable[[], list[str]] = list
+        self._not_yet_mirrored = not_yet_mirrored
         self._checked_without: list[str] = []
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last check."""
@@ -111,9 +112,9 @@ class PairReadiness(Controller):
         """Check whenever this server's role or the mirror's directories have changed, and every few minutes."""
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
-        is_due |= self._checked_without != self.not_yet_mirrored()
+        is_due |= self._checked_without != self._not_yet_mirrored()
         if role in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role is not self._checked_as or is_due):
-            self._checked_as, self._checked_s, self._checked_without = role, now_s, self.not_yet_mirrored()
+            self._checked_as, self._checked_s, self._checked_without = role, now_s, self._not_yet_mirrored()
             await self._check(role)
         return StepResult()
 
@@ -255,7 +256,7 @@ class PairReadiness(Controller):
 
     def _directories(self) -> tuple[str, ...]:
         named = self._config.pair.directories if self._config.pair else ()
-        return tuple(one for one in named if one not in self.not_yet_mirrored())
+        return tuple(one for one in named if one not in self._not_yet_mirrored())
 
     def _not_copied(self) -> Finding:
         """This server has data outside of the mirror."""

@@ -25,8 +25,11 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
+from farmd.config.shared_paths import SYNC_PORT
+from farmd.daemon.policy.eligibility import MET, Condition, unknown, unmet
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import commanded_by
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
@@ -36,18 +39,19 @@ from farmd.findings.catalogue.sync import (
     SYNC_AGENT_DOWN,
     SYNC_AGENT_STARTING,
     SYNC_CONSOLE_CERTIFICATE,
+    SYNC_UNCONFIRMED,
     UNKNOWN_SYNC_WORD,
 )
-from farmd.findings.finding import Finding
+from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
-from farmd.model.unavailability import Unavailability
 from farmd.sync.gate import SyncGate, SyncStatus
 from farmd.sync.settings import SyncSettings
 
 UNIT = "farm-sync.service"
+_CONDITION = "shared-paths"
 _ACTIONS = ("publish", "compare", "rollback", "discard")
 _LOSSES = ("overwrite", "empty", "stale")
 _ANSWER_S = 2.0
@@ -74,7 +78,14 @@ class SharedPaths(Controller):
     every_s = 1.0
     wakes_on = ("view.started", EventType.LEASE_LOST, EventType.LEASE_REGAINED, "engine.started")
 
-    def __init__(self, config: FarmConfig, ring: KeyRing, engine: EngineSupervisor, daemon: DaemonContext) -> None:
+    def __init__(
+        self,
+        config: FarmConfig,
+        ring: KeyRing,
+        engine: EngineSupervisor,
+        eligibility: Eligibility,
+        daemon: DaemonContext,
+    ) -> None:
         super().__init__(daemon.emit)
         self.routes = (
             ApiRoute("/v1/sync", "Sync", self._get),
@@ -104,7 +115,9 @@ class SharedPaths(Controller):
         """The versions whose certificate the console has got, and what was wrong with that."""
         holds = any(self._settings.holds(config.me.name, one) for one in self._settings.shared)
         self._gated = _gated_groups(config) if holds else frozenset()
-        engine.withheld = self._gated
+        self._eligibility = eligibility
+        for group in self._gated:
+            eligibility.report(group, _CONDITION, self._condition())
 
     async def run(self) -> None:
         """Until cancelled. The agent goes on."""
@@ -145,26 +158,26 @@ class SharedPaths(Controller):
             return []
         return [member.name for member in self._config.members if member.id in view.members]
 
+    def _condition(self) -> Condition:
+        if not self._gate.is_closed:
+            return MET if self._gate.is_open else unknown("the sync agent has not asked the other nodes yet")
+        me = self._config.me.name
+        errors = (one for one in self._gate.findings(me, has_lease=True) if one.kind.severity is Severity.ERROR)
+        return unmet(next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT)), is_planned=True)
+
     async def _apply_gate(self, report: EngineReport) -> None:
-        """A module lifts its own group's unavailability, once that is no longer `withheld`."""
+        """Report the gate. A job that runs here goes on: its node may have lost the lease for a moment only."""
         if not self._engine.goes_by_our_config(report):
             return
-        config, groups = self._config, set() if self._gate.is_open else set(self._gated)
-        if report.view is not None:  # A job that runs here goes on: its node may have lost the lease for a moment only.
-            owned = (one.index for one in config.groups if one.name in config.single)
-            groups -= {group for group in owned if report.view.weights[group][config.me.id]}
-        self._engine.withheld = frozenset(groups)
-        modules = {module.name for module in config.modules}
-        for group in config.groups if config.me.role is Role.NODE else ():
-            is_hindered = report.hindrance(config.me.id, group.index) >= Unavailability.NOT_WELL
-            if group.index in groups:
-                if self._gate.is_closed and not is_hindered:
-                    await self._engine.set_health(group.index, is_healthy=False, is_commanded=True)
-            elif is_hindered and group.name not in modules:
-                await self._engine.set_health(group.index, is_healthy=True, is_commanded=True)
+        config = self._config
+        condition = self._condition()
+        for group in self._gated:
+            is_job = config.groups[group].name in config.single
+            runs_here = is_job and report.view is not None and report.view.weights[group][config.me.id]
+            self._eligibility.report(group, _CONDITION, MET if runs_here else condition)
+        await self._eligibility.flush(report, *self._gated)
 
     async def _clear_up(self) -> StepResult:
-        await self._apply_gate(await self._engine.report())
         if not await asyncio.to_thread(os.path.exists, self._settings.socket):
             return StepResult(again_s=UNTIL_WOKEN)
         try:

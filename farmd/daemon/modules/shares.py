@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
@@ -22,10 +22,14 @@ from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
+from farmd.daemon.modules.pair import PrimaryStandby
+from farmd.daemon.policy.eligibility import MET, MODULE, unmet
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 
@@ -48,11 +52,8 @@ class _Intent:
 
     module: ModuleConfig
     serves: bool
-    reason: str
     since_s: float | None = None
     """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
-    is_commanded: bool = False
-    """A person asked for this; nothing has failed."""
 
 
 class Lowered(NamedTuple):
@@ -77,6 +78,8 @@ class ModuleShares(Controller):
         self,
         config: FarmConfig,
         engine: EngineSupervisor,
+        eligibility: Eligibility,
+        pairs: Mapping[str, PrimaryStandby],
         emit: EmitForModule,
         note_others: Callable[[str, bool], None],
     ) -> None:
@@ -84,10 +87,10 @@ class ModuleShares(Controller):
         super().__init__()
         self._config, self._note_others = config, note_others
         self._engine = engine
-        self._is_replaced: dict[str, Callable[[], Awaitable[bool]]] = {}
-        self._has_rival: dict[str, Callable[[], Awaitable[bool]]] = {}
+        self._eligibility = eligibility
+        self._pairs = pairs
         self.yielded: set[str] = set()
-        """The modules whose clients this node leaves to such a primary."""
+        """The modules whose clients this node leaves to a second primary."""
         self._emit_about = emit
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
@@ -97,21 +100,7 @@ class ModuleShares(Controller):
         self._begun: set[str] = set()
         self._file = StateFile[dict[str, Lowered]](config.state_dir / "lowered.json", {}, _decode)
         self._lowered = self._file.read()
-
-    def add_pair(
-        self,
-        name: str,
-        is_replaced: Callable[[], Awaitable[bool]],
-        has_rival: Callable[[], Awaitable[bool]] | None = None,
-    ) -> None:
-        """Say whom to ask before this node takes the clients of a module in mode `mirror`.
-
-        `is_replaced`: whether the other node has taken over. It raises FarmError if nobody knows.
-        `has_rival`, for a mirror without a shared register: whether the other node is primary, too.
-        """
-        self._is_replaced[name] = is_replaced
-        if has_rival is not None:
-            self._has_rival[name] = has_rival
+        eligibility.subscribe(self.wake)  # The weight must come back with the health.
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
         """Note whether this node should have clients of `module`."""
@@ -119,8 +108,11 @@ class ModuleShares(Controller):
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 self._emit_about(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
-            self._intents[module.name] = _Intent(module, serves, reason, since_s, is_commanded)
+            self._intents[module.name] = _Intent(module, serves, since_s)
             self.wake()
+            if not module.has_one_owner:
+                failing = unmet(MODULE_NOT_SERVING(module=module.name, cause=reason), is_planned=is_commanded)
+                self._eligibility.report(self._groups[module.name], MODULE, MET if serves else failing)
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
             self._emit_about(module.name, "module.share", "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
@@ -149,10 +141,9 @@ class ModuleShares(Controller):
         self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
         is_hindered = report.hindrance(me, group) is Unavailability.NOT_WELL
-        if is_hindered and group in self._engine.withheld:  # So that `when_all_fail` holds for old files, too.
+        if is_hindered and not self._eligibility.are_met(group):  # So that `when_all_fail` holds for each condition.
             intent = replace(intent, serves=False)
-        if is_hindered is intent.serves:
-            await self._engine.set_health(group, is_healthy=intent.serves, is_commanded=intent.is_commanded)
+        await self._eligibility.flush(report, group)
         if report.view is not None:
             await self._weigh(group, intent, report, report.view.weights[group][me])
 
@@ -175,7 +166,7 @@ class ModuleShares(Controller):
         """
         is_replaced: bool | None = None
         with suppress(FarmError):
-            is_replaced = await self._is_replaced[name]()
+            is_replaced = await self._pairs[name].readiness.is_replaced()
         with suppress(FarmError):
             report = await self._engine.report()
             if not self._engine.goes_by_our_config(report):
@@ -200,7 +191,7 @@ class ModuleShares(Controller):
         if has_none and are_served and name in self.yielded:
             return True  # Do not ask again: the other node's farmd may be restarting.
         are_there = has_none and (name in self.yielded or are_served)
-        if are_there and name in self._has_rival and await self._has_rival[name]() and self._intents[name].serves:
+        if are_there and await self._pairs[name].has_rival() and self._intents[name].serves:
             self.yielded.add(name)
         else:
             self.yielded.discard(name)

@@ -26,7 +26,6 @@ class ApplicationUpdate:
         self._supervisor, self._folder, self._emit = supervisor, mirror_folder, emit
         self.manager_pid = 0
         """The package manager's process, until farmd has taken the application back; else 0."""
-        supervisor.is_updated = self.is_under_way
 
     def is_under_way(self) -> bool:
         """This reads the mark itself: a check may see the application stop before the next `follow`."""

@@ -103,8 +103,6 @@ class EngineSupervisor(EngineClient):
         self.before_voter_set = before_voter_set
         """Called with the old and the new voter set before the new voter set is written. False: do not write it yet."""
         self._ended_by_command: Line | None = None
-        self.withheld: frozenset[int] = frozenset()
-        """Groups that stay hindered, if they are, whatever their modules say: this node may lack their shared files."""
         self.leaving = False
         """Set before asking for a planned leave, so that the engine is not started again when it ends."""
 
@@ -157,11 +155,6 @@ class EngineSupervisor(EngineClient):
         weights, owners = view.weights + (bytes(MAX_NODES),) * groups, view.owners + (NO_OWNERS,) * groups
         view = replace(view, weights=weights[:groups], owners=owners[:groups])
         return replace(report, view=view, planes=(report.planes + (CLOSED,) * groups)[:groups])
-
-    async def set_health(self, group: int, *, is_healthy: bool, is_commanded: bool = False) -> None:
-        """Does nothing for a healthy module whose group is `withheld`. The module says it again a moment later."""
-        if not (is_healthy and group in self.withheld):
-            await super().set_health(group, is_healthy=is_healthy, is_commanded=is_commanded)
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
         """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""

@@ -58,6 +58,12 @@ CHECK_NEVER_PASSED = error(
     action="look",
     runbook="module-restarts",
 )
+CONDITION_UNKNOWN = warning(
+    "condition-unknown",
+    "this node neither gives clients away nor takes them back: {cause}",
+    "If this lasts and the node should serve them, see `farmctl status`",
+    runbook="module-restarts",
+)
 CHECKS_PAUSED = warning(
     "checks-paused",
     "module {module} has its checks paused, so farmd does not restart it if it fails",

@@ -19,8 +19,10 @@ from farmd.cluster.protocol.core import Node
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.daemon.membership.third_vote import ThirdVoteController
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules.pair import MirrorModule
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.policy.eligibility import MODULE, unknown
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.nodes import BootId
 from farmd.model.unavailability import Unavailability
@@ -46,15 +48,28 @@ class SimDaemon:
         engine, nodes = cast(Any, _Engine(server)), cast(Any, _Nodes(server))
         tell = partial(server.tell, "farmd")
         self.mirrors = mirrors = _Mirrors(server)
-        self.shares = shares = ModuleShares(config, engine, lambda *_, **__: None, lambda *_: None)
+        eligibility = Eligibility(config, engine)
+        eligibility.report(config.groups[-1].index, MODULE, unknown("farmd has just started"))
+        pairs = {}
+        self.shares = shares = ModuleShares(config, engine, eligibility, pairs, lambda *_, **__: None, lambda *_: None)
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
-        self.keeper = ModuleSupervisor(module, _FOLDER, calls)
-        self.module = MirrorModule(config, self.keeper, server.mirror, engine, mirrors, nodes, tell, None)
-        shares.add_pair(NAME, self.module.readiness.is_replaced)
+        self.keeper = ModuleSupervisor(
+            module,
+            _FOLDER,
+            calls,
+            lambda its: PrimaryStandby(config, its, server.mirror, engine, eligibility, mirrors, nodes, tell, None),
+        )
+        self.module = pairs[NAME] = self.keeper.placement
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
         change = cast(Any, SimpleNamespace(may_ask=partial(asyncio.sleep, 0, True)))
         self.votes = ThirdVoteController(config, engine, lockout, change, lambda: self.module.is_for_peer)
-        for work in (self._begin, shares.run, mirrors.run, *([self.votes.run] if config.third_vote else [])):
+        for work in (
+            eligibility.run,
+            self._begin,
+            shares.run,
+            mirrors.run,
+            *([self.votes.run] if config.third_vote else []),
+        ):
             process.start(work())
 
     async def _begin(self) -> None:

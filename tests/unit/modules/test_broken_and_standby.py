@@ -3,7 +3,6 @@
 
 import asyncio
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,7 +13,7 @@ from farmd.daemon.modules.status import data_of
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
-from farmd.modules.machine import ModuleState, Readiness, WaitReason
+from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
@@ -111,9 +110,7 @@ class Standby:
     async def start_farmd(self):
         supervisor = supervisor_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
         second = ModuleState.SECOND, Readiness.READY
-        supervisor.elsewhere = SimpleNamespace(
-            wait_reason=WaitReason(""), standing=lambda *own: second if own[0] is ModuleState.WAIT else own
-        )
+        supervisor.placement.standing = lambda *own: second if own[0] is ModuleState.WAIT else own
         await supervisor.begin()
         await rest(supervisor)
         for _ in range(2):

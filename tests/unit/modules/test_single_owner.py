@@ -14,7 +14,8 @@ import pytest
 
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.daemon.modules import light
-from farmd.daemon.modules.light import LightModule
+from farmd.daemon.modules.light import SingleInstance
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.launch import PlainProcesses
 from farmd.model.nodes import NodeId
@@ -114,7 +115,7 @@ class Job:
         )
         engine = FakeEngine(ask=self._ask)
         supervisor = cast(ModuleSupervisor, self.supervisor)
-        self.module = LightModule(config, supervisor, cast(EngineSupervisor, engine), lambda *_: None)
+        self.module = SingleInstance(config, supervisor, engine, Eligibility(config, engine), lambda *_: None)
         self.weights = dict.fromkeys(farms.NODES, 0)
         self.hinders = False
 

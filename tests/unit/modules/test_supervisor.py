@@ -545,7 +545,7 @@ def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
         supervisor = make(
             """services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """
         )
-        supervisor.hand_over = lambda: is_ready
+        supervisor.placement.hand_over = lambda: is_ready
         await supervisor.begin()
         supervisor.checks.set("custom.a", ResourceState.DOWN)
         await rest(supervisor)
@@ -596,7 +596,7 @@ def test_rules_see_the_other_node() -> None:
 
 def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupervisor], tmp_path: Path) -> None:
     supervisor, others = make('services = ["nginx"]'), MagicMock()
-    supervisor.elsewhere, supervisor.has_begun = others, True
+    supervisor.placement, supervisor.has_begun = others, True
     catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
     for standing in (catching_up, catching_up, ready, ready, (ModuleState.WAIT, Readiness.NOT_READY), ready):
         others.standing.return_value = standing
@@ -675,7 +675,7 @@ def test_starts_that_a_lack_prevents_do_not_count(
 
     async def story() -> None:
         supervisor = make('services = ["nginx"]')
-        supervisor.hand_over = hand_over = MagicMock(return_value=False)
+        supervisor.placement.hand_over = hand_over = MagicMock(return_value=False)
         await supervisor.begin()
         assert await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
         assert supervisor.machine.gave_up is gives_up

@@ -147,8 +147,7 @@ def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_path: Pat
     """A server that is removed still knows the old key, and could order itself the new one."""
     ring, config = KeyRing.new(), replace(farms.config(), key_file=tmp_path / "farm.key")
     config.key_file.touch(mode=0o600)
-    known = Authenticator(ring)
-    known.may_administer = ClusterNodes(config, ring).may_administer
+    known = Authenticator(ring, ClusterNodes(config, ring).may_administer)
     app, admin = api_of(tmp_path, known=known), Caller("farmd", AccessRole.ADMIN)
 
     async def ask(path: str, client: str) -> int:

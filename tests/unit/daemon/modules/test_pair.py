@@ -22,12 +22,13 @@ from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleManager
-from farmd.daemon.modules.pair import MirrorModule, MirrorStarter
+from farmd.daemon.modules.pair import MirrorStarter, PrimaryStandby
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.controller import ControllerStatus
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
 from farmd.findings.catalogue.module_commands import (
     MODULE_IS_STOPPED,
@@ -131,10 +132,20 @@ def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> Non
 
 def module_with(
     mirrors: FakeAgent, keeper: MagicMock, engine: AsyncMock, nodes: AsyncMock | None = None
-) -> MirrorModule:
+) -> PrimaryStandby:
     keeper.stop_strays, mirrors.folder = AsyncMock(), lambda _: Path("/nonexistent")
     keeper.config.name, keeper.config.pair.nodes = "heavy", ("node1", "node2")
-    module = MirrorModule(farms.config(), keeper, MagicMock(), engine, mirrors, nodes or AsyncMock(), MagicMock(), None)
+    module = PrimaryStandby(
+        farms.config(),
+        keeper,
+        MagicMock(),
+        engine,
+        Eligibility(farms.config(), engine),
+        mirrors,
+        nodes or AsyncMock(),
+        MagicMock(),
+        None,
+    )
     module.footprint = AsyncMock(findings=[], errors=AsyncMock(return_value=[]))
     return module
 
@@ -162,7 +173,9 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(
     keeper.machine.wanted = here is not Unavailability.NONE
     asyncio.run(module._observe())
 
-    engine.ask.assert_called_once_with("hinder", group=GROUP, there=not keeper.machine.wanted, ordered=True)
+    engine.ask.assert_called_once_with(
+        "hinder", group=GROUP, there=not keeper.machine.wanted, ordered=not keeper.machine.wanted
+    )
     assert module._seen.peer_wanted is (there is Unavailability.NONE)
     module.readiness.finding = None
     told = [(one.kind.code, one.kind.severity, one.values["peer"]) for one in module.findings()]
@@ -389,7 +402,7 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
     )
     keeper.machine.runs = keeper.machine.wanted = True
 
-    async def allowed(module: MirrorModule) -> list[bool]:
+    async def allowed(module: PrimaryStandby) -> list[bool]:
         await module._step()
         return [call.args[0] for call in keeper.allow.call_args_list]
 
@@ -550,9 +563,8 @@ def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(rol
 
 def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
     """The mirror outlives a restart of farmd."""
-    keeper = MagicMock()
-    module_with(FakeAgent(), keeper, AsyncMock())
-    assert keeper.elsewhere.wait_reason.why == "farmd has just begun to manage it, and does not know its role yet"
+    module = module_with(FakeAgent(), MagicMock(), AsyncMock())
+    assert module.wait_reason.why == "farmd has just begun to manage it, and does not know its role yet"
 
 
 @pytest.mark.parametrize("was_led", [True, False])
@@ -579,7 +591,7 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
     engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
-    host = ModuleManager(farms.config(), engine, MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), engine, MagicMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
     async def ask_early() -> str:
@@ -592,7 +604,7 @@ def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_se
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
     nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
     asyncio.run(module_with(FakeAgent(), keeper, AsyncMock(), nodes)._ask_for_handover())
-    host = ModuleManager(farms.config(), AsyncMock(), daemon, AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), daemon, AsyncMock(), None, Path())
     host._supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
     asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
@@ -638,7 +650,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
-    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
     with raises_variant(MODULE_IS_STOPPED, module="db", me="node1"):
         asyncio.run(host.command("db", "prim", ""))

@@ -7,7 +7,7 @@ import asyncio
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -16,6 +16,8 @@ from farmd.base.files.writer import PatientWriter
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import AllFail, ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.modules.shares import ModuleShares
+from farmd.daemon.policy.eligibility import MET, unknown
+from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.model.unavailability import Unavailability
@@ -38,7 +40,6 @@ class Weights(EngineClient):
         self.said = farms.report(farms.view())
         self.folder = folder
         self.others_serve = True
-        self.withheld: frozenset[int] = frozenset()
         self.shares = self.farmd()
 
     def note(self, _: str, others_serve: bool) -> None:
@@ -46,10 +47,14 @@ class Weights(EngineClient):
 
     def farmd(self) -> ModuleShares:
         """One that has just started."""
+        self.eligibility = Eligibility(farms.config(self.folder), self)
         self.shares = ModuleShares(
-            farms.config(self.folder), cast(EngineSupervisor, self), lambda *_, **__: None, self.note
+            farms.config(self.folder), self, self.eligibility, {}, lambda *_, **__: None, self.note
         )
         return self.shares
+
+    def goes_by_our_config(self, _):
+        return True
 
     async def report(self) -> EngineReport:
         return self.said
@@ -142,7 +147,7 @@ def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Path) -> 
         def tell(name: str, kind: str, text: str, **_: object) -> None:
             told.append(text)
 
-        shares = ModuleShares(farms.config(tmp_path), engine, tell, lambda *_: None)
+        shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {}, tell, lambda *_: None)
         shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
         assert told == []
         shares.want(SLOW, True, "", is_commanded=False)
@@ -161,9 +166,6 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
                 self.shares.want(ModuleConfig("default", Path()), False, "", is_commanded=False)
             asked.append(arguments["group"])
             await asyncio.sleep(0)
-
-        def goes_by_our_config(self, _: EngineReport) -> bool:
-            return True
 
     async def work() -> None:
         engine = Busy(tmp_path)
@@ -189,8 +191,10 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
         table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
         report = farms.report(replace(view, weights=(view.weights[0], table)))
         engine = FakeEngine(report, asked)
-        shares = ModuleShares(farms.config(tmp_path), engine, lambda *_, **__: None, lambda *_: None)
-        shares.add_pair("heavy", AsyncMock(side_effect=[register]), AsyncMock(return_value=has_rival))
+        pair = Mock(
+            readiness=Mock(is_replaced=AsyncMock(side_effect=[register])), has_rival=AsyncMock(return_value=has_rival)
+        )
+        shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {"heavy": pair}, Mock(), Mock())
         shares.want(DATABASE, True, "", is_commanded=False)
         await shares._bring(GROUP, shares._intents["heavy"], report)
         await shares._tasks.wait()
@@ -202,7 +206,9 @@ def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
 def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) -> None:
     """Else the story of its restart would say for ever that it is not."""
     told: list[object] = []
-    shares = ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *said, **_: told.append(said), lambda *_: None)
+    shares = ModuleShares(
+        farms.config(tmp_path), AsyncMock(), Mock(), {}, lambda *said, **_: told.append(said), lambda *_: None
+    )
     for serves in (True, False, True):  # At first farmd finds it running.
         shares.want(replace(DATABASE, name="guest"), serves, "", is_commanded=False)
     assert told == [("guest", "module.share", "is healthy")]
@@ -210,13 +216,13 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
 
 def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp_path: Path) -> None:
     shares, view = (
-        ModuleShares(farms.config(tmp_path), AsyncMock(), lambda *_, **__: None, lambda *_: None),
+        ModuleShares(farms.config(tmp_path), AsyncMock(), Mock(), {}, lambda *_, **__: None, lambda *_: None),
         farms.view(),
     )
 
     async def yields(weight_there: int, *, has_rival: bool) -> bool:
         shares.want(DATABASE, True, "", is_commanded=False)
-        shares.add_pair("heavy", AsyncMock(), AsyncMock(return_value=has_rival))
+        shares._pairs["heavy"] = Mock(has_rival=AsyncMock(return_value=has_rival))
         table = weights_table({farms.NODES[1]: weight_there})
         return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
 
@@ -228,11 +234,11 @@ def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) 
     async def work() -> None:
         engine = Weights(tmp_path)
         engine.shares.want(REFUSES, True, "", is_commanded=False)
-        engine.withheld = frozenset({GROUP})
+        engine.eligibility.report(GROUP, "files", unknown("farmd has just started"))
         assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
         await engine.ask("hinder", there=True)
         assert await engine.poll() == 0
-        engine.withheld = frozenset()
+        engine.eligibility.report(GROUP, "files", MET)
         assert await engine.poll() == 100
 
     asyncio.run(work())

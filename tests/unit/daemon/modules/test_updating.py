@@ -34,6 +34,7 @@ def test_a_service_that_its_package_stops_is_started_once_and_counts_no_failure(
         supervisor = make('services = ["db"]\n[[check]]\nservice = "other"\ninterval = "50ms"\nfall = 1')
         units.running.add("other")
         update = ApplicationUpdate(supervisor, tmp_path, Mock())
+        monkeypatch.setattr(supervisor.placement, "is_updated", update.is_under_way)
         await supervisor.begin()
         await until(lambda: supervisor.serving)
 

@@ -1,0 +1,65 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides from a group's conditions whether this node may serve it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import NamedTuple
+
+from farmd.findings.catalogue.modules import CONDITION_UNKNOWN
+from farmd.findings.finding import Finding
+from farmd.model.unavailability import Unavailability
+
+MODULE = "module"
+"""The condition that a module's placement reports."""
+
+
+class ConditionState(StrEnum):
+    """Whether a condition holds."""
+
+    MET = "met"
+    UNMET = "unmet"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """What one feature says about one group on this node."""
+
+    state: ConditionState
+    finding: Finding | None = None
+    is_planned: bool = False
+    """Nothing has failed, so the node's next hold-down does not grow."""
+
+
+MET = Condition(ConditionState.MET)
+
+
+def unmet(finding: Finding, *, is_planned: bool = False) -> Condition:
+    """Return a condition that makes the group unavailable here."""
+    return Condition(ConditionState.UNMET, finding, is_planned)
+
+
+def unknown(cause: str) -> Condition:
+    """Return a condition that moves no clients, neither away nor back."""
+    return Condition(ConditionState.UNKNOWN, CONDITION_UNKNOWN(cause=cause))
+
+
+class HealthChange(NamedTuple):
+    """What the engine has to be told."""
+
+    is_eligible: bool
+    is_planned: bool = False
+
+
+def decide(conditions: Collection[Condition], said: Unavailability) -> HealthChange | None:
+    """Return what to tell an engine that has `said` this of the group; None if nothing.
+
+    Any unmet condition makes the group unavailable. Otherwise an unknown one leaves it as it is. UNATTENDED hides the
+    engine's flag, so then the engine is told in either case.
+    """
+    if against := [one for one in conditions if one.state is ConditionState.UNMET]:
+        return None if said is Unavailability.NOT_WELL else HealthChange(False, any(one.is_planned for one in against))
+    return HealthChange(True) if said >= Unavailability.NOT_WELL and all(one == MET for one in conditions) else None

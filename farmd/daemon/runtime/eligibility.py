@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Collects the conditions that features report, and tells the engine which groups this node may serve."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.eligibility import MET, Condition, decide
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.nodes import Role
+
+
+class Eligibility(Controller):
+    """The only writer of the engine's health flags. It waits for nothing but the engine."""
+
+    name = "conditions"
+    wakes_on = ("engine.started", "engine.lost")
+    """A new engine takes every group for healthy."""
+
+    def __init__(self, config: FarmConfig, engine: EngineSupervisor) -> None:
+        super().__init__()
+        self._config = config
+        self._engine = engine
+        self._conditions: dict[int, dict[str, Condition]] = {group.index: {} for group in config.groups}
+        self._subscribers: list[Callable[[], None]] = []
+
+    def report(self, group: int, name: str, condition: Condition) -> None:
+        """Set the condition `name` of a group. Report it as unknown in your constructor, or a restart lifts it."""
+        before = self._conditions[group].get(name)
+        self._conditions[group][name] = condition
+        if before is None or before.state is not condition.state:
+            for on_met in self._subscribers if self.are_met(group) else ():
+                on_met()
+            self.wake()
+
+    def subscribe(self, on_met: Callable[[], None]) -> None:
+        """Call `on_met` whenever a group's last open condition becomes met."""
+        self._subscribers.append(on_met)
+
+    def are_met(self, group: int) -> bool:
+        """Return whether all conditions of the group are met."""
+        return all(one == MET for one in self._conditions[group].values())
+
+    async def flush(self, report: EngineReport, *groups: int) -> None:
+        """Tell the engine now, for a caller whose next action must not overtake that. Raises FarmError.
+
+        Calls may overlap: each sends what holds at that moment. If an old `report` hides a change, the step that the
+        change has woken sends it.
+        """
+        me = self._config.me
+        if me.role is Role.NODE and self._engine.goes_by_our_config(report):
+            for group in groups:
+                if change := decide(self._conditions[group].values(), report.hindrance(me.id, group)):
+                    await self._engine.set_health(group, is_healthy=change.is_eligible, is_commanded=change.is_planned)
+
+    async def step(self) -> StepResult:
+        """Tell the engine about all groups, as soon as it numbers them as we do."""
+        report = await self._engine.report()
+        await self.flush(report, *self._conditions)
+        return StepResult(again_s=None if self._engine.goes_by_our_config(report) else 1.0)
+
+    async def show(self) -> ControllerStatus:
+        """Return all conditions. Whether a finding is also a problem is for its feature to say."""
+        data = [
+            {"group": group.name, "name": name, "state": one.state, "finding": one.finding and one.finding.as_problem()}
+            for group in self._config.groups
+            for name, one in self._conditions[group.index].items()
+        ]
+        return ControllerStatus(data)

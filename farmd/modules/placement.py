@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where a module runs: on all nodes, as a single instance, or as primary and standby."""
+
+from __future__ import annotations
+
+from farmd.modules.machine import ModuleState, Readiness, WaitReason
+
+
+class Placement:
+    """The placement on all nodes. `SingleInstance` and `PrimaryStandby` override what differs for them."""
+
+    @property
+    def wait_reason(self) -> WaitReason:
+        """What keeps the module from running here."""
+        return WaitReason("")
+
+    @property
+    def can_move(self) -> bool:
+        """Whether the module runs here, and another node would take it over if this node were drained."""
+        return False
+
+    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+        """Return the module's state on this node, as people know it; `state` is that of its application."""
+        return state, readiness
+
+    def hand_over(self) -> bool:
+        """Begin to hand the module over to another node. Returns False if none can take it now."""
+        return False
+
+    def is_updated(self) -> bool:
+        """Return whether a package manager updates the application now. That counts as a pause."""
+        return False
+
+    async def was_held(self, within_s: float) -> bool:
+        """Return whether farmd has held up the application's writes. A check that fails then does not count."""
+        return False
+
+    async def before_start(self) -> None:
+        """Prepare a start of the whole application. A FarmError fails that start."""
