@@ -20,11 +20,15 @@ class ComingBack(CheckFailed):
     """Not healthy now, but being fixed: a person restarts a service. It counts as a failure after some time only."""
 
 
+class CheckNotRun(Exception):
+    """The check has not looked at its subject, so the result is unknown. Its text says why."""
+
+
 class ModuleProbe:
     """One poll of one thing."""
 
     async def poll(self) -> str:
-        """What was seen, in a few words. Raises CheckFailed. The caller bounds the time."""
+        """What was seen, in a few words. Raises CheckFailed or CheckNotRun. The caller bounds the time."""
         raise NotImplementedError
 
     async def changed(self) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base.phrases import last_line
-from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
 from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.host.command import cut_off, tail
@@ -50,11 +51,27 @@ class CommandCheck(ModuleProbe):
 
 
 async def _judge(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
-    status, output = await run_in(group, argv, environment)
-    last = last_line(output)[:200]
-    if status:
-        raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
+    with only_if_run_in(group):
+        status, output = await run_in(group, argv, environment)
+        last = last_line(output)[:200]
+        if status:
+            raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
     return last or f"{name} says it is healthy"
+
+
+@contextmanager
+def only_if_run_in(group: ControlGroup) -> Iterator[None]:
+    """Turn CheckFailed into CheckNotRun if nothing has run in `group`.
+
+    The exit status cannot tell: `systemd-run` ends with 1 for its own failures, too.
+    """
+    before_us = group.used_us() or 0
+    try:
+        yield
+    except CheckFailed as error:
+        if systemd.present() and group.used_us() == before_us:
+            raise CheckNotRun(f"systemd has not started it: {error}") from error
+        raise
 
 
 async def run_in(group: ControlGroup, argv: Sequence[str], environment: Mapping[str, str]) -> tuple[int, bytes]:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 
 from farmd.base.errors import FarmError
-from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, ComingBack, ModuleProbe
 from farmd.host import processes, systemd
 
 _ANSWER_S = 3.0
@@ -26,9 +26,13 @@ class ServiceCheck(ModuleProbe):
         try:
             async with asyncio.timeout(_ANSWER_S if lives else None):
                 unit = await systemd.show(self._unit)
-        except (FarmError, TimeoutError):
+        except (FarmError, TimeoutError) as error:
             if lives and processes.find(self._pid):  # systemd is being upgraded, say. That says nothing about the unit.
                 return f"{self._unit} runs as process {self._pid}"
+            if (
+                not self._pid and systemd.present()
+            ):  # A main process that has ended is a failure without systemd's word.
+                raise CheckNotRun(f"systemd does not say whether {self._unit} runs") from error
             raise
         self._pid = unit.main_pid
         changes = unit.active in ("activating", "deactivating") and unit.sub != "auto-restart"

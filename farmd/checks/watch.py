@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
-from farmd.checks.probe import CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, ComingBack, ModuleProbe
 from farmd.model.resources import ResourceState
 from farmd.model.transitions import BEGIN, Transitions
 
@@ -34,7 +34,7 @@ _CERTAIN_S = 0.5
 """A bad poll counts if its tries have taken this long, without the time in which farmd stood still. On a busy server
 farmd always stands still for a part, so an application that hangs would else keep its clients for all `_TRIES`."""
 _LACK_S = 1.0
-"""Between two polls while farmd itself lacks descriptors, memory or processes."""
+"""Between two polls while the check cannot be run."""
 _POLLS = 40
 _PATIENCE_S = 10.0
 """How long something may take to come back until that counts as a failure."""
@@ -130,6 +130,8 @@ class CheckWatch:
         self.good: bool | None = None
         """What the last poll said; None before the first."""
         self.text = "has not answered yet"
+        self.not_run = ""
+        """Why the check cannot be run now. `good` and `state` stay as they are meanwhile."""
         self.took_ms: deque[float] = deque(maxlen=_POLLS)
         """How long the last good polls took, oldest first."""
         self._task = asyncio.create_task(self._run(), name="check")
@@ -171,6 +173,7 @@ class CheckWatch:
         for _ in range(_TRIES):
             with Standstill() as standstill:
                 outcome = await self._poll_once()
+            self.not_run = ""
             went_s += standstill.went_s
             if outcome[0] or standstill.part < _STOOD or went_s >= _CERTAIN_S:
                 break
@@ -188,13 +191,16 @@ class CheckWatch:
                 return True, seen, False
             except TimeoutError:
                 return False, f"{self._subject} gave no answer within {self._pace.timeout_s:g} s", False
+            except CheckNotRun as error:
+                self.not_run = str(error)
             except Exception as error:  # A check that breaks is a failed check, never the end of checking.
                 if not is_lack(error):
                     said = isinstance(error, CheckFailed)
                     text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
                     return False, text, isinstance(error, ComingBack)
-                self.text = "farmd cannot run the check: farmd lacks file descriptors, memory or processes"
-                await asyncio.sleep(_LACK_S)
+                self.not_run = "farmd lacks file descriptors, memory or processes"
+            self.text = f"farmd cannot run the check: {self.not_run}"
+            await asyncio.sleep(_LACK_S)
 
     async def _pause(self, interval_s: float | None) -> None:
         if interval_s is None:

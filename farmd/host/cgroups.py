@@ -84,6 +84,12 @@ class ControlGroup:
         """The processes in the group and those below it; none if there is no such group. Raises OSError for a lack."""
         return processes_in(self.path)
 
+    def used_us(self) -> int | None:
+        """Return the processor time that was ever used in the group; None if that cannot be read."""
+        with suppress(OSError, IndexError, ValueError):
+            return int((self.path / "cpu.stat").read_text().split()[1])
+        return None
+
     def end(self) -> None:
         """Kill all processes, also in groups below it, without waiting for their end."""
         with suppress(OSError):

@@ -88,6 +88,11 @@ class ModuleChecks:
         """What each check saw last, in words."""
         return {name: watch.text for name, (_, watch) in self._watches.items()}
 
+    def not_run(self) -> dict[str, str]:
+        """Return the checks that cannot be run now, each with the cause."""
+        watches = self._watches.items()
+        return {name: one.not_run for name, (_, one) in watches if isinstance(one, CheckWatch) and one.not_run}
+
     def took_ms(self, resource: str) -> list[float]:
         """How long the last good looks of a check took, oldest first."""
         watch = self._watches.get(resource, (None, None))[1]

@@ -44,7 +44,7 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MODULE_COMMAND,
     NOT_A_MIRROR_MODULE,
 )
-from farmd.findings.catalogue.modules import NOT_IN_FORCE
+from farmd.findings.catalogue.modules import CHECK_NOT_RUN, NOT_IN_FORCE
 from farmd.findings.finding import Severity
 from farmd.model.answers import (
     CatalogueData,
@@ -322,6 +322,9 @@ class ModuleManager(Controller):
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
         findings += [one for agents in self._agents.values() for one in agents.findings]
+        for name, supervisor in self._supervisors.items():
+            not_run = supervisor.checks.not_run()
+            findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
         return ControllerStatus(await self._under_lease(self._with_agents(modules)), findings=findings)
 
     async def modules(self) -> ModuleList:

@@ -28,6 +28,7 @@ from farmd.findings.catalogue.modules import (
 )
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
+from farmd.model.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.stories.book import FAILURES, MIRROR_ENDS
@@ -62,7 +63,7 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
         checks=[
             CheckData(
                 resource=name,
-                state=state,
+                state=ResourceState.UNKNOWN if name in checks.not_run() else state,
                 text=seen.get(name, "set by a script"),
                 took_ms=checks.took_ms(name),
                 untried=name in checks.untried.resources,

@@ -58,6 +58,13 @@ CHECK_NEVER_PASSED = error(
     action="look",
     runbook="module-restarts",
 )
+CHECK_NOT_RUN = warning(
+    "check-not-run",
+    "module {module} has a check {check} that farmd cannot run: {cause}",
+    "Fix that on this server. Until then the check's last result counts, and farmd would not notice a failure by it",
+    action="look",
+    runbook="module-restarts",
+)
 CONDITION_UNKNOWN = warning(
     "condition-unknown",
     "this node neither gives clients away nor takes them back: {cause}",

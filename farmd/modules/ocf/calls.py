@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from farmd.base.errors import FarmError
 from farmd.base.phrases import last_line
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.checks.script import run_in
+from farmd.checks.script import only_if_run_in, run_in
 from farmd.config.module.ocf import META_DATA_S, AgentMetaData, agent_environment, agent_path, parse_meta_data
 from farmd.config.module.values import ModuleCheck, ModuleConfig, OcfAgent
 from farmd.host import shell
@@ -122,7 +122,8 @@ class OcfCalls:
         agent = next(agent for agent in self._config.agents if agent.name == check.name)
         meta = self.meta(agent)
         timeout_s = meta.timeout_s(agent, "monitor") + GRACE_S
-        return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), _Monitor(self, agent)
+        probe = _Monitor(self, agent, ControlGroup(f"{self._group}/{agent.name}.monitor"))
+        return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), probe
 
     def _line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
         names = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
@@ -143,11 +144,14 @@ class OcfCalls:
 
 
 class _Monitor(ModuleProbe):
-    def __init__(self, calls: OcfCalls, agent: OcfAgent) -> None:
-        self._calls, self._agent = calls, agent
+    def __init__(self, calls: OcfCalls, agent: OcfAgent, group: ControlGroup) -> None:
+        self._calls = calls
+        self._agent = agent
+        self._group = group
 
     async def poll(self) -> str:
-        end = await self._calls.ask(self._agent, "monitor")
-        if not end.is_good:
-            raise CheckFailed(end.text)
+        with only_if_run_in(self._group):
+            end = await self._calls.ask(self._agent, "monitor")
+            if not end.is_good:
+                raise CheckFailed(end.text)
         return end.text

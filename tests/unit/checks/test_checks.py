@@ -28,6 +28,7 @@ from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.script import CommandCheck
 from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, PollPace, Steadiness
 from farmd.config.module.values import CheckKind, ModuleCheck, OtherModule
 from farmd.host import systemd
@@ -466,6 +467,29 @@ def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
         watch.stop()
 
     asyncio.run(run())
+
+
+@pytest.mark.root
+def test_a_command_that_systemd_does_not_start_is_unknown_and_one_that_fails_is_down(monkeypatch):
+    group = ControlGroup(f"test-not-run-{os.getpid()}")
+    monkeypatch.setattr(watching, "_LACK_S", 0.01)
+    monkeypatch.setattr(systemd, "present", lambda: True)
+    monkeypatch.setattr(systemd, "unconfined", lambda *_: ["sh", "-c", "echo no bus; exit 1"])
+
+    async def run():
+        watch = CheckWatch(CommandCheck("mine", "exit 1", "", {}, group), PollPace(60, 30, 1, 1), lambda: None)
+        await until(lambda: "no bus" in watch.not_run)
+        assert (watch.good, watch.state) == (None, ResourceState.INIT)
+        monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
+        await until(lambda: watch.state is ResourceState.DOWN)
+        assert watch.not_run == ""
+        watch.stop()
+
+    try:
+        asyncio.run(run())
+    finally:
+        asyncio.run(group.kill())
+        group.remove()
 
 
 def test_a_farmd_that_stood_still_does_not_blame_the_application(hurried) -> None:
