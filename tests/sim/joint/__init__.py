@@ -10,6 +10,8 @@
 - the agent's answers to farmd, and its questions to the arbiter;
 - the registers: both sides of `farmd.registers.majority`.
 
+`placements` has three servers without a mirror: a module on all nodes or a single instance, behind the sync gate.
+
 **Models:** the kernel's filter, disks, network, the mirror's data path, systemd with the application, and the store.
 
 **Not here:** changes of the configuration, an engine that acts when its farmd stays away, full disks, two servers

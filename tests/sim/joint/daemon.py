@@ -45,7 +45,7 @@ class SimDaemon:
 
     def __init__(self, server: Server, process: Process) -> None:
         config, module = server.config, server.config.modules[0]
-        engine, nodes = cast(Any, _Engine(server)), cast(Any, _Nodes(server))
+        engine, nodes = cast(Any, SimEngine(server)), cast(Any, _Nodes(server))
         tell = partial(server.tell, "farmd")
         self.mirrors = mirrors = _Mirrors(server)
         eligibility = Eligibility(config, engine)
@@ -77,11 +77,12 @@ class SimDaemon:
         await self.module.run()
 
 
-class _Engine(EngineClient):
+class SimEngine(EngineClient):
     """Stands in for `EngineSupervisor`, and for the engine's end of the line."""
 
     def __init__(self, server: Server) -> None:
         self._server, self._world = server, server.world
+        self.glance = self.report
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
         return True
