@@ -20,7 +20,7 @@ from tests.acceptance.visitors import AS_INSTALLED, Visitors
 from tests.servers.database import lose_power
 from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.installing import NODES, must
-from tests.servers.test_manual import follow, type_in
+from tests.servers.terminal import follow, type_in
 
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
 

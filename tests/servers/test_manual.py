@@ -22,50 +22,26 @@ from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, sql
 from tests.servers.documents import ROOT, blocks, recipe
+from tests.servers.terminal import HERE, follow, in_lab, type_in
 
 pytestmark = pytest.mark.lab
-
-_HERE = "/var/tmp/example"
-_NETWORK = str(VIP).rpartition(".")[0]
 
 
 def servers(make_servers: MakeServers, package: Path, *packages: str, installed: Sequence[str]) -> Lab:
     lab = make_servers(len(NODES), clients=1, packages=packages)
     for node in NODES:
-        sh(lab, node, f"mkdir {_HERE}; ip route add default via {GATEWAY} || true")
-        shutil.copy(package, lab.server(node).path(_HERE))
+        sh(lab, node, f"mkdir {HERE}; ip route add default via {GATEWAY} || true")
+        shutil.copy(package, lab.server(node).path(HERE))
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda node: install(lab, node, package), installed))
     return lab
-
-
-def in_lab(text: str) -> str:
-    return text.replace("192.0.2.", f"{_NETWORK}.")
-
-
-def type_in(lab: Lab, host: str, commands: str) -> str:
-    """Run commands as a person does: at a terminal, who agrees to each question. Each command has to succeed."""
-    if "TOKEN" in commands:
-        commands = commands.replace("TOKEN", json.loads(sh(lab, "node1", "farmctl --json invite"))["data"]["token"])
-    if host.startswith("client"):
-        done = lab.exec(host, ["bash", "-ec", in_lab(commands)])
-    else:
-        lab.server(host).path("/run/typed").write_text(f"mkdir -p {_HERE}; cd {_HERE}\n{in_lab(commands)}")
-        done = lab.server(host).run(["script", "-qec", "bash -e /run/typed", "/dev/null"], text="y\n" * 3, timeout=400)
-    assert done.returncode == 0, f"{host}: {commands}\n{done.stdout}{done.stderr}"
-    return done.stdout
-
-
-def follow(lab: Lab, commands: list[str], *hosts: str) -> str:
-    """Type each of `commands` on the hosts that stand at its place in `hosts`; what the last one printed."""
-    return [type_in(lab, host, each) for each, where in zip(commands, hosts, strict=True) for host in where.split()][-1]
 
 
 def example(lab: Lab, name: str, *, without: str = "") -> str:
     """Copy an example to all servers, and type each block of its README where its first line says."""
     folder = ROOT / "examples" / name
     for host in lab.plan.members:
-        target = lab.server(host.name).path(_HERE)
+        target = lab.server(host.name).path(HERE)
         shutil.copytree(folder, target, dirs_exist_ok=True)
         for file in (path for path in folder.rglob("*") if path.is_file()):
             (target / file.relative_to(folder)).write_text(in_lab(file.read_text()))

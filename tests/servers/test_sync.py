@@ -23,7 +23,7 @@ from tests.released import recordings
 from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks
 from tests.servers.installing import NODES, assert_served_by, form, must
-from tests.servers.test_manual import type_in
+from tests.servers.terminal import type_in
 
 pytestmark = pytest.mark.lab
 
