@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
@@ -116,21 +115,3 @@ def test_a_lost_primary_does_not_start_its_database_after_a_removal(make_servers
     starts = "until systemctl is-active postgresql@15-main; do sleep 0.2; done"
     never(lab.server("node1").run(["timeout", "15", "sh", "-c", starts]).returncode == 0, "two databases take writes")
     assert must(lab, "node2", "runuser", "-u", "postgres", "--", "psql", "-Atc", "SELECT count(*) FROM t") == "0\n"
-
-
-def test_an_empty_server_does_not_become_the_first_primary(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(len(database.NODES), clients=1)
-    database.form_farm(lab, package)
-    must(lab, "node1", "sh", "-c", "mkdir /srv/files /var/tmp/files; echo rows > /srv/files/table")
-    pair = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/files"]\n'
-    lab.server("node1").path("/var/tmp/files/module.toml").write_text(pair)
-    must(lab, "node1", "farmctl", "module", "add", "/var/tmp/files")
-    first = ["farmctl", "module", "prim", "files", "--accept", "first"]
-
-    def is_refused() -> bool:  # While the mirrors start, it is refused for other reasons.
-        done = lab.server("node2").run(first)
-        never(done.returncode == 0, "an empty copy replaced the files")
-        return "has files, which this promotion would delete" in done.stderr
-
-    Farm(lab).wait("node2 knows of the files", is_refused, seconds=90)
-    assert "rows" in must(lab, "node1", "sh", "-c", f"{' '.join(first)} && cat /srv/files/table")

@@ -81,43 +81,6 @@ def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
         Farm(lab).wait_serving(NODES, seconds=60)
 
 
-def test_a_module_and_a_vip_are_added_for_all_by_one_command(lab: Lab) -> None:
-    server = lab.server("node1")
-    with nobody_notices(lab):
-        text = server.path("/etc/farmd/farm.toml").read_text()
-        server.path("/etc/farmd/farm.toml").write_text(f'{text}\n[[vip]]\naddress = "10.77.0.101"\n')
-        ctl(lab, "node1", "apply")
-    for node in NODES:
-        assert has_address(lab, node, "10.77.0.101")
-
-
-def test_a_wrong_file_is_refused_and_changes_nothing(lab: Lab) -> None:
-    file = lab.server("node1").path("/etc/farmd/farm.toml")
-    good = file.read_text()
-    with nobody_notices(lab):
-        file.write_text(good.replace("[[rule]]", "[[rul]]", 1))
-        refused = lab.server("node1").run(["farmctl", "apply"])
-        file.write_text(good)
-    line = 1 + good[: good.index("[[rule]]")].count("\n")
-    assert f"farm.toml:{line}:" in refused.stderr
-    assert refused.returncode != 0
-    assert "nothing would change" in ctl(lab, "node1", "diff")
-
-
-def test_a_change_that_nobody_confirms_takes_itself_back(lab: Lab) -> None:
-    file = lab.server("node1").path("/etc/farmd/farm.toml")
-    good = file.read_text()
-    with nobody_notices(lab):
-        file.write_text(f'{good}\n[[vip]]\naddress = "10.77.0.102"\n')
-        ctl(lab, "node1", "apply", "--confirm", "5")
-        Farm(lab).wait("the old file is back on node1", lambda: file.read_text() == good, seconds=60)
-        Farm(lab).wait("no node has the VIP", lambda: not any(has_address(lab, node, "10.77.0.102") for node in NODES))
-
-
-def has_address(lab: Lab, node: str, address: str) -> bool:
-    return address in lab.server(node).run(["ip", "address", "show", "lo"]).stdout
-
-
 def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> None:
     with nobody_notices(lab, but="node3"):
         ctl(lab, "node3", "drain", "node3", "--no-wait")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A farm from pipx. One wheel is compiled from a git URL, one is the build's. The tests build on each other."""
+"""A farm from pipx. It gets the build's wheel; `tests/acceptance` compiles one. The tests build on each other."""
 
 from __future__ import annotations
 
@@ -30,15 +30,11 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
     wheels = ["--no-deps", "--only-binary=:all:", "--python-version=3.13", "--dest", folder / "wheels"]
     subprocess.run([*pip, "download", *wheels, "-r", ROOT / "packaging/requirements.lock"], check=True)
     subprocess.run([*pip, "download", *wheels, "pip"], check=True)
-    # What pipx does with a URL, but here: the servers have no compiler.
-    git = ["--no-deps", "--no-build-isolation", "--wheel-dir", folder / "node1", f"git+file://{ROOT}"]
-    subprocess.run([*pip, "wheel", *git], check=True)
-    (folder / "node2").mkdir()
-    shutil.copy(max(package.parent.glob("farmd-*.whl"), key=lambda path: path.stat().st_mtime), folder / "node2")
+    shutil.copy(max(package.parent.glob("farmd-*.whl"), key=lambda path: path.stat().st_mtime), folder)
     lab = module_servers(2, clients=1, debian=(13,), packages=("pipx",))
     for node in NODES:
         shutil.copytree(folder, lab.server(node).path("/var/tmp/from"))
-        must(lab, node, f"{PIPX} install /var/tmp/from/{node}/*.whl")
+        must(lab, node, f"{PIPX} install /var/tmp/from/*.whl")
     return lab
 
 
