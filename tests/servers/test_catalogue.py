@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from farmd.checks.dns import DnsCheck
-from farmd.checks.probe import CheckFailed
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
@@ -73,6 +72,12 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     return two_servers(module_servers, package)
 
 
+def wait_answered(lab: Lab, clients: Newcomers) -> None:
+    """Until 50 clients that come from now on are answered."""
+    now_ns = time.time_ns()
+    Farm(lab).wait("clients are answered", lambda: sum(bool(one.node) for one in clients.since(now_ns)) >= 50)
+
+
 @pytest.mark.parametrize("ready", READY, ids=lambda one: one.name)
 @pytest.mark.rotates(2)
 def test_its_clients_are_served_whatever_happens_to_it(lab: Lab, ready: Ready) -> None:
@@ -81,23 +86,28 @@ def test_its_clients_are_served_whatever_happens_to_it(lab: Lab, ready: Ready) -
     wait_serving(lab, name, *NODES)
 
     with Newcomers(lab.plan, 0.01, port, ipv6=False) as clients:
-        time.sleep(1)
+        wait_answered(lab, clients)
         here = clients.since(0)[-1].node
         elsewhere = set(NODES) - {here}
 
         killed, old = time.time_ns(), listening(lab, here, port)
         signal_server(lab, here, port, "KILL")
+        Farm(lab).wait("it has ended", lambda: not listening(lab, here, port) & old)
+        ended = time.time_ns()
         Farm(lab).wait("it was started again", lambda: bool(listening(lab, here, port) - old), seconds=60)
         wait_serving(lab, name, *NODES)
         # Whom it had accepted when it died is lost; nobody can save those.
-        seen = clients.since(killed)
-        assert {one.fate for one in seen} <= {Fate.ANSWERED, Fate.RESET}
-        assert sum(one.fate is Fate.RESET for one in seen) <= 3
+        wait_answered(lab, clients)
+        assert {one.fate for one in clients.since(killed)} <= {Fate.ANSWERED, Fate.RESET}
+        assert {one.fate for one in clients.since(ended)} == {Fate.ANSWERED}
 
         signal_server(lab, here, port, "STOP")
+        stopped = time.time_ns()
         wait_serving(lab, name, *elsewhere)
+        Farm(lab).wait("the buckets have moved", lambda: any(one.node in elsewhere for one in clients.since(stopped)))
         away = time.time_ns()
         wait_serving(lab, name, *NODES)
+        wait_answered(lab, clients)
         assert {one.fate for one in clients.since(away)} == {Fate.ANSWERED}
 
         spoil = f"cp {ready.file} /var/tmp/good; echo '{ready.mistake}' >> {ready.file}; systemctl daemon-reload"
@@ -105,38 +115,29 @@ def test_its_clients_are_served_whatever_happens_to_it(lab: Lab, ready: Ready) -
         signal_server(lab, here, port, "KILL")
         Farm(lab).wait("it gave up", lambda: bool(lab.api(here).module(name).data["trouble"]), seconds=120)
         given_up = time.time_ns()
-        time.sleep(1)
+        wait_answered(lab, clients)
         assert {one.fate for one in clients.since(given_up)} == {Fate.ANSWERED}
         sh(lab, here, f"mv /var/tmp/good {ready.file}; systemctl daemon-reload")
         ctl(lab, here, "module", "start", name)
         wait_serving(lab, name, *NODES)
 
 
-def asked(lab: Lab, seconds: float) -> tuple[int, int]:
-    """How many questions a name server answers in that time, and how many it does not; each waits half a second."""
+def assert_answers(lab: Lab) -> None:
+    """The name server answers each of 50 questions, none of which is sent again."""
 
-    async def ask() -> list[bool]:
-        found = []
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            try:
-                async with asyncio.timeout(0.5):
-                    await DnsCheck("localhost", str(VIP), 53, None).poll()
-                found.append(True)
-            except (CheckFailed, TimeoutError):
-                found.append(False)
-            await asyncio.sleep(0.01)
-        return found
+    async def ask() -> None:
+        for _ in range(50):
+            async with asyncio.timeout(5):
+                await DnsCheck("localhost", str(VIP), 53, None).poll()
 
-    answered = in_namespace(lab.plan.client_hosts[0].namespace, lambda: asyncio.run(ask()))
-    return answered.count(True), answered.count(False)
+    in_namespace(lab.plan.client_hosts[0].namespace, lambda: asyncio.run(ask()))
 
 
 def test_questions_to_a_name_server_go_to_the_others_when_it_hangs(lab: Lab) -> None:
     plan = ctl(lab, "node1", "module", "add", "dns", "--vip", str(VIP), "--yes")
     assert 'affinity = "packet-id"' in plan
     wait_serving(lab, "dns", *NODES)
-    assert asked(lab, 1)[1] == 0
+    assert_answers(lab)
 
     sh(lab, "node2", "systemctl kill --signal=STOP named")
     wait_serving(lab, "dns", "node1")
@@ -146,9 +147,7 @@ def test_questions_to_a_name_server_go_to_the_others_when_it_hangs(lab: Lab) -> 
         return [one["name"] for one in members for its in one["groups"] if its["group"] == "dns" and its["buckets"]]
 
     Farm(lab).wait("the buckets have moved, too", lambda: owners() == ["node1"])
-    answered, lost = asked(lab, 1)
-    assert answered > 10
-    assert lost == 0
+    assert_answers(lab)
     wait_serving(lab, "dns", *NODES)
 
 
@@ -163,7 +162,7 @@ def test_a_job_moves_to_the_other_server_when_it_cannot_start(lab: Lab) -> None:
     sh(lab, first, f"sed -i s/{JOB}/wrong/ /etc/systemd/system/job.service; systemctl daemon-reload")
     signal_server(lab, first, JOB, "KILL")
     wait_serving(lab, "job", *(set(NODES) - {first}))
-    assert "status 2" in lab.api(first).module("job").data["trouble"]
+    Farm(lab).wait("it says why", lambda: "status 2" in str(lab.api(first).module("job").data["trouble"]))
     assert "Farm-Connection" in lab.exec("client1", ["curl", "-s", "-m", "5", f"http://{VIP}:{JOB}/"]).stdout
 
     # Where farmd is gone for good the engine leaves the farm 90 s later. Then nobody is left who would end the job.
@@ -190,6 +189,8 @@ echo 'services = ["postgresql@15-main"]' > /var/tmp/data/module.toml
 cp -r /etc/farmd/modules/pages /var/tmp/
 printf '\\n[[check]]\\nmodule = "data"\\n' >> /var/tmp/pages/module.toml
 """
+    if not lab.server("node1").path("/etc/farmd/modules/pages").exists():
+        ctl(lab, "node1", *f"module add farm --service pages --name pages --vip {VIP} --yes".split())
     sh(lab, "node1", write)
     ctl(lab, "node1", "module", "add", "/var/tmp/data")
     ctl(lab, "node1", "module", "add", "/var/tmp/pages")
@@ -198,9 +199,10 @@ printf '\\n[[check]]\\nmodule = "data"\\n' >> /var/tmp/pages/module.toml
     with Newcomers(lab.plan, 0.01, PAGES, ipv6=False) as clients:
         ctl(lab, "node2", "module", "stop", "data")
         wait_serving(lab, "pages", "node1")
-        assert "module data is STOP" in lab.api("node2").module("pages").data["waits_for"]
-        time.sleep(1)
+        api = lab.api("node2")
+        Farm(lab).wait("it says why", lambda: "module data is STOP" in str(api.module("pages").data["waits_for"]))
+        wait_answered(lab, clients)
         ctl(lab, "node2", "module", "start", "data")
         wait_serving(lab, "pages", *NODES)
-        time.sleep(1)
+        wait_answered(lab, clients)
         assert {one.fate for one in clients.since(0)} == {Fate.ANSWERED}

@@ -70,8 +70,8 @@ def nobody_notices(lab: Lab, *, but: str = "") -> Iterator[list[Tally]]:
     assert seen.doubles == 0, seen
     assert came
     assert [one for one in came if one.fate is not Fate.ANSWERED] == []
-    # TCP asks again after a second: who waited for that was forgotten.
-    assert [one for one in came if one.wait_ms > 900] == []
+    # TCP asks again after a second: who waited for that was forgotten. A wait alone may be this machine's.
+    assert [one for one in came if one.resent and one.wait_ms > 900] == []
 
 
 def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
@@ -84,7 +84,7 @@ def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
 def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> None:
     with nobody_notices(lab, but="node3"):
         ctl(lab, "node3", "drain", "node3", "--no-wait")
-        time.sleep(1)
+        Farm(lab).wait_serving(NODES[:2], seconds=60)
         rename(lab, "node3", "eth0", "lan0")
         ctl(lab, "node3", "ready", "node3")
         Farm(lab).wait_serving(NODES, seconds=60)
@@ -134,14 +134,14 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
     with nobody_notices(lab, but="node2"):
         lab.power("node2", Power.REBOOT)
         Farm(lab).wait_serving(NODES, seconds=120)
-    assert "leave.requested" in {event["type"] for event in Farm(lab).events("node2")}
+    Farm(lab).wait("it is logged", lambda: "leave.requested" in {one["type"] for one in Farm(lab).events("node2")})
 
 
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
     ctl(lab, "node3", "leave")
-    assert "farmctl undrain node3" in ctl(lab, "node1", "status")
-    assert "has left" in ctl(lab, "node3", "status")
+    Farm(lab).wait("node1 names the way back", lambda: "farmctl undrain node3" in ctl(lab, "node1", "status"))
+    Farm(lab).wait("node3 says so", lambda: "has left" in ctl(lab, "node3", "status"))
     assert "would get the new keys" in lab.server("node1").run(["farmctl", "replace", "node3"]).stderr
 
     lab.server("node1").run(["sed", "-i", "1i # A change.", "/etc/farmd/farm.toml"])

@@ -35,18 +35,19 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 def wait_for(lab: Lab, code: str, meanwhile: Callable[[], object] = lambda: None) -> dict:
-    def found() -> list[dict]:
-        meanwhile()
-        return [one for one in lab.api("node1").status().data["problems"] if one["code"] == code]
+    found = []
 
-    Farm(lab).wait(f"node1 reports {code}", lambda: bool(found()), seconds=45)
-    return found()[0]
+    def is_found() -> bool:
+        meanwhile()
+        found.extend(one for one in lab.api("node1").status().data["problems"] if one["code"] == code)
+        return bool(found)
+
+    Farm(lab).wait(f"node1 reports {code}", is_found, seconds=120)
+    return found[0]
 
 
 def wait_healthy(lab: Lab) -> None:
-    Farm(lab).wait(
-        "healthy", lambda: not lab.server("node1").run(["farmctl", "status", "--check"]).returncode, seconds=60
-    )
+    must(lab, "node1", "farmctl", "status", "--wait")
 
 
 def assert_all_fail(lab: Lab, module: str, words: str, *more: str) -> None:
@@ -126,7 +127,7 @@ def test_redis_settings_and_nfs_files_and_handles_outlast_a_power_cut(lab: Lab, 
         handle = in_namespace(client, lambda: nfs_handles.handle_of(str(VIP), "/nfs/n-1"))
         problems = lab.api("node1").status().data["problems"]
         database.lose_power(lab, "node1")
-        Farm(lab).wait("node2 has all keys", lambda: redis(lab, "dbsize") == "200")
+        Farm(lab).wait("node2 has all keys", lambda: redis(lab, "dbsize") == "200", seconds=120)
 
     assert [one for one in problems if one.get("module") in ("redis", "nfs")] == []
     assert "shop" in redis(lab, "acl users")

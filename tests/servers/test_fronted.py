@@ -100,22 +100,22 @@ def lab(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.Tem
 
 
 def test_haproxy_follows_the_primary(lab: Lab, tmp_path: Path) -> None:
-    assert health(lab) == [200, 503, 503]
+    wait_health(lab, [200, 503, 503])
     with committing_clients(lab, tmp_path) as commits, watching_health(lab) as said_yes:
         began_ns = time.monotonic_ns()
         must(lab, "node1", "farmctl", "module", "swap", "db")
         say(f"swap: {pause_s(lab, commits, 'node2', began_ns):.2f} s without a commit")
-        assert health(lab) == [503, 200, 503]
-        assert health(lab, "/health/module/db/secondary") == [200, 503, 503]
+        wait_health(lab, [503, 200, 503])
+        wait_health(lab, [200, 503, 503], "/health/module/db/secondary")
 
         began_ns = time.monotonic_ns()
         database.lose_power(lab, "node2")
         database.wait_state(lab, "node1", "ALONE (Ready)")
         goes_on(lab, commits)
-        assert health(lab) == [200, None, 503]
+        wait_health(lab, [200, None, 503])
         database.get_power(lab, "node2")
         say(f"power cut: {pause_s(lab, commits, 'node1', began_ns):.2f} s without a commit")
-        assert health(lab) == [200, 503, 503]
+        wait_health(lab, [200, 503, 503])
 
     say(f"{commits.count()} commits")
     # Two that say yes at the same time would take turns here.
@@ -134,7 +134,7 @@ def test_no_server_asks_for_the_clients_of_a_stopped_module(lab: Lab) -> None:
     primary = database.primary(lab)
     for node in (other(primary), primary):
         must(lab, node, "farmctl", "module", "stop", "db")
-    assert health(lab) == [503, 503, 503]
+    wait_health(lab, [503, 503, 503])
 
 
 def say(text: str) -> None:
@@ -200,6 +200,10 @@ def health(lab: Lab, path: str = HEALTH) -> list[int | None]:
     return netns.in_namespace(lab.plan.host("balancer").namespace, lambda: [ask(node) for node in NODES])
 
 
+def wait_health(lab: Lab, wanted: list[int | None], path: str = HEALTH) -> None:
+    Farm(lab).wait(f"the nodes answer {wanted}", lambda: health(lab, path) == wanted)
+
+
 @contextlib.contextmanager
 def watching_health(lab: Lab) -> Iterator[list[str]]:
     """Ask the nodes in turn, again and again; yields who has said 200, in order of time."""
@@ -213,7 +217,10 @@ def watching_health(lab: Lab) -> Iterator[list[str]]:
     with ThreadPoolExecutor(1) as pool:
         watcher = pool.submit(watch)
         try:
+            Farm(lab).wait("the first primary has said yes", lambda: bool(said_yes))
             yield said_yes
+            count = len(said_yes)
+            Farm(lab).wait("the last one has, too", lambda: len(said_yes) > count)
         finally:
             enough.set()
         watcher.result()

@@ -92,10 +92,16 @@ def cluster(make: MakeServers, package: Path) -> Lab:
 
 def in_sync(lab: Lab, primary: str, standby: str, name: str = "db") -> None:
     try:
-        wait_state(lab, primary, "PRIM (Ready)", 60, name)
-        wait_state(lab, standby, "SECOND (Ready)", 60, name)
+        wait_state(lab, primary, "PRIM (Ready)", name=name)
+        wait_state(lab, standby, "SECOND (Ready)", name=name)
     except Exception as error:
         raise AssertionError(report(lab)) from error
+
+
+def wait_problem(lab: Lab, node: str, code: str) -> None:
+    Farm(lab).wait(
+        f"{node} reports {code}", lambda: code in [one["code"] for one in Farm(lab).status(node)["problems"]]
+    )
 
 
 def protect(lab: Lab) -> str:
@@ -120,10 +126,10 @@ class TestSetUp:
 
     def test_the_vip_leads_to_no_database_before_the_module(self, lab: Lab) -> None:
         def answers(address: object) -> bool:
-            return lab.exec("client1", ["pg_isready", "-t", "1", "-h", str(address)]).returncode == 0
+            return lab.exec("client1", ["pg_isready", "-t", "5", "-h", str(address)]).returncode == 0
 
         assert [answers(one) for one in ("10.77.0.11", "10.77.0.12", VIP)] == [True, True, False]
-        sh(lab, "node1", "farmctl status --wait --wait-duration 40")
+        sh(lab, "node1", "farmctl status --wait 120")
 
     def test_add_finds_a_free_port_disables_the_unit_and_says_how_to_back_up(self, lab: Lab) -> None:
         sh(lab, "node2", "systemd-run python3 -m http.server 7800; until ss -ltn | grep -q :7800; do sleep .1; done")
@@ -138,13 +144,13 @@ class TestSetUp:
         assert {"PG_VERSION", "pg_hba.conf", "pg_control"} <= {Path(line).name for line in saved.splitlines()}
 
     def test_the_database_runs_on_a_standby_with_other_ids(self, lab: Lab, tmp_path: Path) -> None:
-        sh(lab, "node1", "farmctl status --wait --wait-duration 40; farmctl drill db --standby")
+        sh(lab, "node1", "farmctl status --wait 120; farmctl drill db --standby")
         with committing_clients(lab, tmp_path):
             sh(lab, "node1", "farmctl switchover db")
             in_sync(lab, "node2", "node1")
             assert sh(lab, "node2", "stat -c %u:%g /var/lib/postgresql/15/main/global/pg_control") == "401:401\n"
             lose_power(lab, "node2")
-            wait_state(lab, "node1", SERVES, 60)
+            wait_state(lab, "node1", SERVES)
         get_power(lab, "node2")
         in_sync(lab, *PAIR)
         assert "postgresql" not in sh(lab, "node2", "systemctl --failed --plain")
@@ -182,7 +188,7 @@ class TestSetUp:
             assert int(sh(lab, "node2", "df -m --output=size /var/lib/private/notes").split()[1]) > 500
         else:
             assert "CAP_SYS_RESOURCE" in done.stderr, done.stderr + report(lab)
-            assert "image-not-grown" in [one["code"] for one in lab.api("node2").status().data["problems"]]
+            wait_problem(lab, "node2", "image-not-grown")
         (copy,) = lab.api("node1").mirror("notes").data["copies"].values()
         assert sh(lab, "node1", f"stat -c %s {copy}/farmd.image") == f"{600 << 20}\n"
         assert sh(lab, "node2", "systemctl show -P InvocationID notes") == runs
@@ -224,7 +230,9 @@ class TestChange:
 
             Farm(lab).wait("the agent has stopped", has_begun, seconds=60)
             lose_power(lab, "node2")
-            Farm(lab).wait("node1 is refused", lambda: "--accept" in sh(lab, "node1", "farmctl status || :"))
+            Farm(lab).wait(
+                "node1 is refused", lambda: "--accept" in sh(lab, "node1", "farmctl status || :"), seconds=120
+            )
             assert state(lab, "node1") not in SERVES
             get_power(lab, "node2")
             in_sync(lab, "node2", "node1")
@@ -236,7 +244,7 @@ class TestChange:
         sh(lab, "node1", "mkdir /srv/busy; systemd-run --unit busy --working-directory /srv/busy sleep 600")
         assert "sleep (pid" in sh(lab, "node1", "! farmctl module change db --add-directory /srv/busy --yes")
         in_sync(lab, *PAIR)
-        assert "layout-not-in-force" in [one["code"] for one in lab.api("node1").status().data["problems"]]
+        wait_problem(lab, "node1", "layout-not-in-force")
 
     def test_directories_are_dropped_and_files_excluded(self, lab: Lab, tmp_path: Path) -> None:
         for statement in ("DROP TABLE in_more", "DROP TABLESPACE more", "CHECKPOINT"):
@@ -259,5 +267,5 @@ class TestChange:
             Farm(lab).wait("node2 has no mirror", lambda: not lab.api("node2").mirrors().data["mirrors"])
             assert sh(lab, "node2", "cat /var/lib/postgresql/15/main/PG_VERSION") == "15\n"
             lose_power(lab, "node1")
-            wait_state(lab, "node3", SERVES, 60)
+            wait_state(lab, "node3", SERVES)
         assert sql(lab, "TABLE in_ts") == "42\n"

@@ -70,15 +70,16 @@ def test_the_standbys_own_files_were_set_aside(lab: Lab) -> None:
 
 def test_the_modules_timer_reaches_both_mirrors(lab: Lab) -> None:
     for node in PAIR:
-        assert "disk_timeout_s = 90" in must(lab, node, "cat", "/var/lib/farmd/mirrors/one/mirror.toml")
+        file = lab.server(node).path("/var/lib/farmd/mirrors/one/mirror.toml")
+        Farm(lab).wait(f"{node} has it", lambda file=file: "disk_timeout_s = 90" in file.read_text())
 
 
 def test_a_long_freeze_restarts_nothing_but_a_hang_does(lab: Lab, tmp_path: Path) -> None:
     before = process(lab)
     with asking(lab, tmp_path, ASKS) as (told,):
         must(lab, "node1", "sh", "-c", "touch /run/slow && farmctl mirror resync one")
+        Farm(lab).wait("writes were held", lambda: told.pause_s(told.lines()[0][0]) > 7, seconds=120)
         wait_in_sync(lab, "one")
-    assert told.pause_s(told.lines()[0][0]) > 7
     assert process(lab) == before
 
     must(lab, "node1", "sh", "-c", f"rm /run/slow && kill -STOP {before}")

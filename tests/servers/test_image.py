@@ -56,7 +56,7 @@ def test_a_database_whose_image_became_read_only_on_a_full_disk_heals_when_there
         touch new 2>&1; cd /; sleep 5; rm /var/lib/filler /var/lib/rest
     """
     assert "Read-only" in must(lab, node, "sh", "-c", script)
-    must(lab, node, "timeout", "60", "sh", "-c", f"until rm -r {DATA}/many; do sleep 1; done")
+    must(lab, node, "timeout", "180", "sh", "-c", f"until rm -r {DATA}/many; do sleep 1; done")
     database.get_power(lab, other)
     database.in_order(lab, node)
     assert sql(lab, OLD) == "1000\n"

@@ -46,7 +46,8 @@ def test_init_and_join_install_what_the_package_would_and_say_so(lab: Lab) -> No
     for node in NODES:
         assert must(lab, node, "systemctl is-active farmd farm-web farm-drain farm-engine") == "active\n" * 4
         assert must(lab, node, "systemctl is-enabled farmd farm-web farm-drain farm-cover") == "enabled\n" * 4
-        assert must(lab, node, "curl -sk -o /dev/null -w '%{http_code}' https://127.0.0.1:4807/login") == "200"
+        curl = "curl -sk --retry 60 --retry-connrefused --retry-delay 1 -o /dev/null -w '%{http_code}'"
+        assert must(lab, node, f"{curl} https://127.0.0.1:4807/login") == "200"
 
 
 def test_installing_again_restarts_farmd_and_leaves_its_engine(lab: Lab) -> None:

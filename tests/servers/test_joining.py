@@ -15,6 +15,7 @@ from farmd.lab.plan import GATEWAY, VIP
 from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
+from tests.servers.installing import assert_served_by
 
 pytestmark = pytest.mark.lab
 
@@ -24,7 +25,8 @@ WITNESS = "node4"
 
 @pytest.fixture(scope="module")
 def lab(module_servers: MakeServers, package: Path) -> Lab:
-    lab = module_servers(len(NODES) + 1, clients=1)
+    # With 40 addresses, each of three nodes has a client whatever the cluster's key.
+    lab = module_servers(len(NODES) + 1, clients=1, client_addresses=40)
     install_on_all(lab, package)
     for node in (*NODES, WITNESS):
         lab.server(node).run(["ip", "route", "add", "default", "via", str(GATEWAY)])
@@ -40,8 +42,7 @@ def test_two_commands_make_two_servers_serve_the_vip(lab: Lab) -> None:
     second = lab.server("node2").run(line[0].split())
     assert second.returncode == 0, second.stderr
 
-    Farm(lab).wait_serving(NODES[:2], seconds=60)
-    assert _answers(lab) == {"node1\n", "node2\n"}
+    assert_served_by(lab, NODES[:2])
     again = lab.server("node3").run(line[0].split())
     assert again.returncode == 5
     assert "was used already" in again.stderr
@@ -54,8 +55,8 @@ def test_servers_order_each_other_and_show_people_the_console(lab: Lab) -> None:
     assert json.loads(asked.stdout)["node"] == "node2"
 
     address = lab.plan.serving[1].addresses[0].ip
-    login = lab.exec("client1", ["curl", "-sk", "--max-time", "10", f"https://{address}:4807/login"])
-    assert "farmctl user add" in login.stdout, login.stderr
+    login = ["curl", "-sk", "--max-time", "10", f"https://{address}:4807/login"]
+    Farm(lab).wait("the console answers", lambda: "farmctl user add" in lab.exec("client1", login).stdout, seconds=90)
 
     # What farm-web is: whoever takes it over may look at nothing.
     unit = ["systemd-run", "--quiet", "--pipe", "--wait", "-p", "DynamicUser=yes", "-p", "SupplementaryGroups=farmd"]
@@ -69,8 +70,7 @@ def test_a_third_joins_by_any_member_and_all_learn_of_it(lab: Lab) -> None:
     third = lab.server("node3").run(["farmctl", "join", invitation["address"], invitation["token"]])
 
     assert third.returncode == 0, third.stderr
-    Farm(lab).wait_serving(NODES, seconds=60)
-    assert _answers(lab) == {"node1\n", "node2\n", "node3\n"}
+    assert_served_by(lab, NODES)
 
 
 def test_a_witness_joins_and_serves_nothing(lab: Lab) -> None:
@@ -89,10 +89,4 @@ def test_the_cluster_is_back_after_all_servers_lost_their_power(lab: Lab) -> Non
     for node in NODES:
         lab.server(node).power_on()
 
-    Farm(lab).wait_serving(NODES, seconds=120)
-    assert _answers(lab) == {"node1\n", "node2\n", "node3\n"}
-
-
-def _answers(lab: Lab) -> set[str]:
-    command = ["curl", "-s", "--max-time", "5", f"http://{VIP}/", "--interface"]
-    return {lab.exec("client1", [*command, f"10.77.0.{client}"]).stdout for client in range(201, 213)}
+    assert_served_by(lab, NODES)

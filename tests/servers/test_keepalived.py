@@ -47,7 +47,7 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
     form_farm(lab, package, has_vip=False)
 
     def is_master(node: str, priority: int) -> bool:
-        is_told = must(lab, node, "tail -n 1 /var/tmp/calls").strip() == f"INSTANCE front MASTER {priority}"
+        is_told = must(lab, node, "tail -n 1 /var/tmp/calls || true").strip() == f"INSTANCE front MASTER {priority}"
         return is_told and curl(farm, "client1", f"http://{FLOATING}/", "-m", "1")[1] == node
 
     try:

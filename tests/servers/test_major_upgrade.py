@@ -71,5 +71,5 @@ def test_the_new_version_has_all_rows_and_fails_over(make_servers: MakeServers, 
     with committing_clients(lab, tmp_path), asking(lab, tmp_path, {"valkey": ASK_REDIS}):
         database.lose_power(lab, "node1")
         for name in ("postgresql", "valkey"):
-            database.wait_state(lab, "node2", "ALONE (Ready)", 60, name)
+            database.wait_state(lab, "node2", "ALONE (Ready)", name=name)
     Farm(lab).wait("the old rows are there", lambda: sql(lab, "SELECT count(*) FROM old") == "100\n")

@@ -74,7 +74,7 @@ class TestWebsite:
 
     def test_the_safekit_example(self, lab: Lab) -> None:
         assert "<html" in example(lab, "safekit")
-        assert "UP" in sh(lab, "node2", "farmctl module status")
+        Farm(lab).wait("it is up on node2", lambda: "UP" in sh(lab, "node2", "farmctl module status"))
 
     def test_the_dns_example(self, lab: Lab) -> None:
         # `init` refuses another port on a server that is in the cluster already.

@@ -79,12 +79,12 @@ def test_nginx_is_found_served_and_restarted_when_it_is_killed(lab: Lab) -> None
     assert 'services = ["nginx"]' in plan
     Farm(lab).wait_serving(["node1"], seconds=120)
     wait_log(lab, "nginx", "takes its share")
-    assert answer(lab) == "node1\n"
+    Farm(lab).wait("nginx serves", lambda: answer(lab) == "node1\n")
 
     lab.server("node1").run(["sh", "-c", "kill -9 $(systemctl show --value --property=MainPID nginx)"])
 
-    log = wait_log(lab, "nginx", "nginx was killed by SIGKILL")
-    assert "restarts the application" in log
+    wait_log(lab, "nginx", "nginx was killed by SIGKILL")
+    wait_log(lab, "nginx", "restarts the application")
     Farm(lab).wait("nginx serves again", lambda: answer(lab) == "node1\n")
 
 
@@ -158,4 +158,4 @@ def test_modules_are_there_again_after_a_reboot(lab: Lab) -> None:
     Farm(lab).wait_serving(["node1"], seconds=120)
 
     Farm(lab).wait("nginx serves again", lambda: answer(lab) == "node1\n", seconds=60)
-    assert "Ready" in said(lab, "module", "state", "nginx")
+    Farm(lab).wait("it is ready", lambda: "Ready" in said(lab, "module", "state", "nginx"))

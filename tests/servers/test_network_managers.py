@@ -75,7 +75,7 @@ def lab(request: pytest.FixtureRequest, module_servers: MakeServers, package: Pa
 def wait_configured(lab: Lab, node: str) -> None:
     question, answer = SAYS_SO[MANAGERS[node]]
     Farm(lab).wait(f"{MANAGERS[node]} has eth0", lambda: answer in lab.server(node).run(question.split()).stdout)
-    assert f"via {GATEWAY}" in must(lab, node, "ip", "route", "show", "default")
+    Farm(lab).wait("it has its route", lambda: f"via {GATEWAY}" in must(lab, node, "ip", "route", "show", "default"))
 
 
 def wait_all_answer(lab: Lab) -> None:

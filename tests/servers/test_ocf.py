@@ -51,8 +51,9 @@ def test_a_floating_ip_follows_a_mirrors_primary(make_servers: MakeServers, pack
         ask = ["bash", "-c", ask_counter(str(VIP), 8081)]
         farm.wait(f"{node} serves", lambda: api.holder() == node and bool(lab.exec("client1", ask).stdout), seconds=90)
         wait_state(lab, node, "PRIM (Ready)", name="one")
-        found = {one: must(lab, one, "cat /run/resource-agents/own 2>/dev/null || true").strip() for one in PAIR}
-        assert found == {one: SECRET * (one == node) for one in PAIR}
+        look = "cat /run/resource-agents/own 2>/dev/null || true"
+        wanted = [SECRET * (one == node) for one in PAIR]
+        farm.wait("the agent runs only there", lambda: [must(lab, one, look).strip() for one in PAIR] == wanted)
 
     def is_unfit() -> bool:
         return any(one["code"] == "ocf-standby-unfit" for one in farm.status("node1")["problems"])
@@ -79,6 +80,7 @@ def test_a_floating_ip_follows_a_mirrors_primary(make_servers: MakeServers, pack
             assert "token_readonly" in lab.server("node1").run(["farmctl", "switchover", "one"]).stderr
             lab.server("node2").path("/etc/hcloud/token").write_text(TOKEN)
             farm.wait("that is over", lambda: not is_unfit(), seconds=60)
+            wait_state(lab, "node2", "SECOND (Ready)", name="one")
             must(lab, "node1", "farmctl switchover one")
             wait_serves("node2")
 

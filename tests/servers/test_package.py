@@ -56,7 +56,7 @@ def test_an_installed_server_is_healthy_and_in_no_farm(lab: Lab) -> None:
     server = lab.server("node1")
 
     assert server.run(["systemctl", "is-system-running"]).stdout == "running\n"
-    assert "in no farm: healthy" in server.run(["farmctl", "status"]).stdout
+    Farm(lab).wait("it is healthy", lambda: "in no farm: healthy" in server.run(["farmctl", "status"]).stdout)
     assert server.run(["sh", "-c", "command -v cc gcc clang pip"]).stdout == ""
 
 
@@ -99,6 +99,7 @@ def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
         assert bool(server.run(["systemctl", "reload", "farmd"]).returncode) == fails
     assert _pids(lab) == before
     assert server.run(["sh", "-c", "systemctl restart farmd && systemctl reload farmd"]).returncode == 0
+    Farm(lab).wait_serving(NODES, seconds=120)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +117,7 @@ def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo
 
     Farm(lab).wait_serving(NODES, seconds=120)
     assert Farm(lab).status("node1")["farm"] == "web"
-    assert "farm.toml.edited" in server.run(["farmctl", "status"]).stdout
+    Farm(lab).wait("status names the edit", lambda: "farm.toml.edited" in server.run(["farmctl", "status"]).stdout)
 
 
 def test_an_edit_after_a_leave_may_rename_the_farm(lab: Lab) -> None:

@@ -47,7 +47,8 @@ def power_on(lab: Lab, node: str) -> None:
 
 def stays_dark(lab: Lab, node: str) -> None:
     """It is switched on, its gateway answers, and it hears nobody."""
-    for _ in range(15):
+    end_s = time.monotonic() + 15
+    while time.monotonic() < end_s:
         time.sleep(1)
         status = lab.server(node).run(["farmctl", "--json", "status"]).stdout
         assert '"valid": true' not in status, status
@@ -83,7 +84,7 @@ def test_a_lost_server_is_removed_and_the_last_one_outlives_a_reboot(lab: Lab) -
     lab.power("node2", Power.CUT)
     Farm(lab).wait("node1 serves alone", lambda: not Farm(lab).status("node1")["exclusive"], seconds=30)
     ctl(lab, "node1", "remove", "node2", "--alone")
-    assert Farm(lab).status("node1")["lease"]["valid"]
+    Farm(lab).wait_serving(["node1"], seconds=60)
     lab.power("node1", Power.CUT)
     power_on(lab, "node1")
     Farm(lab).wait_serving(["node1"], seconds=60)

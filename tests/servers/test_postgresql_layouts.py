@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.modules import catalogue
 from tests.servers.applications import NODES, sh, wait_serving
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
+from tests.servers.database import wait_state
 from tests.servers.test_cluster import ctl
 
 pytestmark = pytest.mark.lab
@@ -59,7 +59,8 @@ def test_the_ready_module_finds_it_and_moves_it(make_servers: MakeServers, packa
     assert "work_mem" in sh(lab, "node1", mistakes)
     sh(lab, "node1", f"sed -i '$d' {DATA}/postgresql.conf")
 
-    Farm(lab).wait("in sync", lambda: lab.api("node1").mirror("postgresql").data["in_sync"], seconds=120)
+    wait_state(lab, "node1", "PRIM (Ready)", name="postgresql")
+    wait_state(lab, "node2", "SECOND (Ready)", name="postgresql")
     ctl(lab, "node1", "module", "swap", "postgresql")
     wait_serving(lab, "postgresql", "node2", seconds=120)
     assert sh(lab, "node2", f"{_PSQL} -c 'TABLE kept'") == "42\n"

@@ -62,7 +62,8 @@ def errors(farm: Farm, node: str) -> list[str]:
 def assert_in_order(farm: Farm) -> None:
     change_in_order(farm)
     for node in NODES:
-        assert (errors(farm, node), counted(farm, node, "accept-claim")) == ([], 0)
+        assert counted(farm, node, "accept-claim") == 0
+    farm.wait("no node has an error", lambda: not any(errors(farm, node) for node in NODES))
 
 
 def test_planned_changes_reset_nothing(farm: Farm) -> None:

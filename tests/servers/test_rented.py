@@ -63,6 +63,10 @@ def fetch(lab: Lab, host: str, url: str) -> str:
     return lab.exec(host, ["curl", "-gfsm", "2", url]).stdout.strip()
 
 
+def wait_fetched(lab: Lab, host: str, url: str, wanted: str) -> None:
+    Farm(lab).wait(f"{url} tells {host}: {wanted}", lambda: fetch(lab, host, url) == wanted, seconds=60)
+
+
 def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
     make_servers: MakeServers, package: Path
 ) -> None:
@@ -73,11 +77,15 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
         say(lab, "node1", f"farmctl init --vip {VIP} --port 80 --on-host --yes")
         assert status(lab)["delivery"] == "external"
         lab.route_vip(VIP, "node1")
-        assert fetch(lab, "client1", f"http://{VIP}/") == "node1"
+        wait_fetched(lab, "client1", f"http://{VIP}/", "node1")
 
         say(lab, "node1", f"farmctl firewall --open --from {address['node2']}")
         say(lab, "node2", f"{join_line(lab)} --yes")
-        assert [one["code"] for one in status(lab)["problems"]] == ["no-tiebreaker"]
+        Farm(lab).wait(
+            "only a vote lacks",
+            lambda: [one["code"] for one in status(lab)["problems"]] == ["no-tiebreaker"],
+            seconds=90,
+        )
         for node in ("node1", "node2"):
             sh(lab, node, f"farmctl firewall --open --from {address['node3']} --from {address['client1']}")
         say(lab, "node3", f"{join_line(lab)} --witness --yes")
@@ -90,7 +98,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
 
             Farm(lab).wait(f"only {node} asks for clients", lambda: asking() == [node], seconds=60)
             lab.route_vip(VIP, node)
-            Farm(lab).wait("the note is served", lambda: fetch(lab, "client1", f"http://{VIP}:8090/note") == "kept")
+            wait_fetched(lab, "client1", f"http://{VIP}:8090/note", "kept")
 
         sh(lab, "node1", "systemctl start notes; until ss -ltn | grep -q 8090; do sleep 0.2; done")
         add = "farmctl module add mirror --name notes --service notes --directory /srv/notes --with node2 --yes"
@@ -98,7 +106,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
         wait_state(lab, "node2", "SECOND (Ready)", name="notes")
         sh(lab, "node1", "echo kept >/srv/notes/note; sync /srv/notes/note")
         serves_notes("node1")
-        assert fetch(lab, "node2", f"http://{VIP}:8090/note") == "kept"
+        wait_fetched(lab, "node2", f"http://{VIP}:8090/note", "kept")
         say(lab, "node2", "farmctl status --wait 60; farmctl doctor; farmctl firewall")
 
         say(lab, "node1", "farmctl drain node1")
@@ -136,6 +144,6 @@ def test_servers_form_a_cluster_by_ipv6(make_servers: MakeServers, package: Path
         first, second = (host.addresses[1].ip for host in lab.plan.members)
         say(lab, "node1", f"farmctl init --address {first} --vip {VIP6} --port 80 --on-host")
         say(lab, "node2", f"{join_line(lab)}; farmctl status --wait 60; farmctl doctor")
-        assert fetch(lab, "client1", f"http://[{second}]:{HEALTH_PORT}/health") == "node2 takes new clients"
+        wait_fetched(lab, "client1", f"http://[{second}]:{HEALTH_PORT}/health", "node2 takes new clients")
         lab.route_vip(VIP6, "node2")
-        assert fetch(lab, "client1", f"http://[{VIP6}]/") == "node2"
+        wait_fetched(lab, "client1", f"http://[{VIP6}]/", "node2")

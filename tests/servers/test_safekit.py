@@ -180,7 +180,7 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
     assert "starts apache2" in ctl(lab, "node1", "module", "log", "apache_farm")
 
     with Newcomers(lab.plan, 0.01, APACHE, ipv6=False) as clients:
-        time.sleep(1)
+        Farm(lab).wait("a client is answered", lambda: any(one.node for one in clients.since(0)))
         here = clients.since(0)[-1].node
         old = listening(lab, here, APACHE)
         signal_server(lab, here, APACHE, "KILL")
@@ -190,7 +190,8 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
         ordered = time.time_ns()
         ctl(lab, here, "module", "stop", "apache_farm")
         wait_serving(lab, "apache_farm", *(set(PAIR) - {here}))
-        time.sleep(1)
+        stopped = time.time_ns()
+        Farm(lab).wait("more clients come", lambda: len(clients.since(stopped)) >= 50)
         assert {one.fate for one in clients.since(ordered)} == {Fate.ANSWERED}
     assert not listening(lab, here, APACHE)
 
@@ -200,8 +201,8 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
 def test_a_database_is_started_again_and_handed_over(lab: Lab, one: Database) -> None:
     wait_answer(lab, one)
     sh(lab, "node1", f"systemctl kill --signal=KILL {one.service}")
+    wait_restarted(lab, one.name)
     wait_answer(lab, one)
-    assert "restart" in ctl(lab, "node1", "module", "log", one.name)
 
     ctl(lab, "node1", "module", "swap", one.name)
     wait_listed(lab, "node2", one.name, "PRIM  ")
@@ -219,7 +220,7 @@ def test_a_machine_is_started_again_and_handed_over(lab: Lab) -> None:
     before = counted(lab, "node1")
     sh(lab, "node1", "virsh destroy guest")
     Farm(lab).wait("it goes on", lambda: counted(lab, "node1") > before, seconds=120)
-    assert "restart" in ctl(lab, "node1", "module", "log", "kvm")
+    wait_restarted(lab, "kvm")
 
     before = counted(lab, "node1")
     ctl(lab, "node1", "module", "swap", "kvm")
@@ -251,6 +252,11 @@ def test_a_server_that_was_cut_off_ends_its_databases_and_follows_again(lab: Lab
     lab.link_up("node2", 0)
     for one in DATABASES:
         wait_listed(lab, "node2", one.name, "SECOND  Ready")
+
+
+def wait_restarted(lab: Lab, name: str) -> None:
+    Farm(lab).wait("it restarts", lambda: "restart" in ctl(lab, "node1", "module", "log", name), seconds=120)
+    database.wait_state(lab, "node1", "PRIM (Ready)", name=name)
 
 
 def wait_answer(lab: Lab, one: Database) -> None:

@@ -52,7 +52,7 @@ def clients(lab: Lab) -> list[str]:
 
 
 def test_the_finding_names_the_setting_that_makes_unbound_answer_from_the_vip(lab: Lab) -> None:
-    Farm(lab).wait("it is found", lambda: codes(lab, "node1") == {"answers-from-wrong-address"})
+    Farm(lab).wait("it is found", lambda: codes(lab, "node1") == {"answers-from-wrong-address"}, seconds=120)
     assert "interface-automatic: yes" in must(lab, "node1", "farmctl status")
     for node in NODES:
         must(lab, node, "echo ' interface-automatic: yes' >>/etc/unbound/unbound.conf.d/lan.conf")
@@ -91,7 +91,8 @@ def test_after_a_power_cut_one_waits_for_the_other_and_a_service_binds_to_the_vi
     Farm(lab).wait("it waits", lambda: "waits-after-boot" in codes(lab, "node1"))
     assert not Farm(lab).status("node1")["lease"]["valid"]
     assert f"{VIP}:21" in must(lab, "node1", "ss -Hltn")
-    assert must(lab, "node1", "cat /proc/sys/net/ipv*/ip_nonlocal_bind").split() == ["0", "0"]
+    look = "cat /proc/sys/net/ipv*/ip_nonlocal_bind"
+    Farm(lab).wait("binding is strict again", lambda: must(lab, "node1", look).split() == ["0", "0"])
 
     lab.power("node2", Power.ON)
     assert_served_by(lab, NODES)

@@ -142,7 +142,9 @@ def wait_shown(lab, nodes, *, but=""):
     def shown():
         return {serial(lab, address_of(lab, node), port) for node in nodes for port in (443, 4807)}
 
-    Farm(lab).wait("all show one certificate", lambda: len(found := shown()) == 1 and not found & {"", but})
+    Farm(lab).wait(
+        "all show one certificate", lambda: len(found := shown()) == 1 and not found & {"", but}, seconds=120
+    )
     return serial(lab, VIP)
 
 
@@ -155,13 +157,15 @@ def wait_healthy(lab):
 
 
 def renewer(lab, nodes=NODES):
-    def found():
-        return [
-            node for node in nodes if not lab.server(node).run(["systemctl", "is-active", "certbot.timer"]).returncode
-        ]
+    look = ["systemctl", "is-active", "certbot.timer"]
+    found = []
 
-    Farm(lab).wait("one node has certbot's timer", lambda: len(found()) == 1, seconds=60)
-    return found()[0]
+    def has_one():
+        found[:] = [node for node in nodes if not lab.server(node).run(look).returncode]
+        return len(found) == 1
+
+    Farm(lab).wait("one node has certbot's timer", has_one, seconds=120)
+    return found[0]
 
 
 def follow_guide(lab, steps):
@@ -214,7 +218,7 @@ def test_the_other_node_renews_with_the_same_account_after_a_power_cut_in_mid_re
     lab.power(dying, Power.CUT)
 
     assert renewer(lab, [living]) == living
-    assert serial(lab, VIP) == second
+    Farm(lab).wait("the VIP shows the last certificate", lambda: serial(lab, VIP) == second)
     must(lab, living, "systemctl start certbot.service")
     third = wait_shown(lab, [living], but=second)
     lab.power(dying, Power.ON)
@@ -270,6 +274,7 @@ def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mi
                 time.sleep(0.001)
             lab.power("node2", Power.CUT)
             publication.result()
+        Farm(lab).wait_serving(["node1"], seconds=60)
         with under_wrk(VIP, *NODES):  # node2 returns with an old version.
             publish(range(9, 13), "node1")
             lab.power("node2", Power.ON)

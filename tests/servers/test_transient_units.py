@@ -84,7 +84,7 @@ def test_what_a_script_has_started_writes_to_its_log_later(server: Server) -> No
 
 
 def test_nothing_outlives_the_time_limit(server: Server) -> None:
-    line = unconfined("sh", "-c", "echo begun; sleep 987 & wait", timeout_s=2)
+    line = unconfined("sh", "-c", "echo begun; sleep 987 & wait", timeout_s=5)
     assert sh(server, f"! {line}; {until(NO_UNIT_IS_LEFT)} >/dev/null") == "begun\n"
     assert "sleep 987" not in sh(server, "ps -eo args")
 

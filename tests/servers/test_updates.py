@@ -68,8 +68,8 @@ def install(lab: Lab, node: str, *command: str) -> None:
 
 def in_order(lab: Lab, primary: str, *modules: str) -> None:
     for name in modules:
-        wait_state(lab, primary, "PRIM (Ready)", 60, name)
-        wait_state(lab, other(primary), "SECOND (Ready)", 60, name)
+        wait_state(lab, primary, "PRIM (Ready)", name=name)
+        wait_state(lab, other(primary), "SECOND (Ready)", name=name)
         assert [lab.api(node).module(name).data["restarts"] for node in PAIR] == [0, 0]
 
 
@@ -138,4 +138,4 @@ def test_the_updated_nodes_fail_over_and_redis_loses_no_key(lab: Lab, tmp_path: 
     with committing_clients(lab, tmp_path), asking(lab, tmp_path, {"redis": ASK_REDIS}):
         database.lose_power(lab, "node2")
         for name in MODULES:
-            wait_state(lab, "node1", "ALONE (Ready)", 30, name)
+            wait_state(lab, "node1", "ALONE (Ready)", name=name)
