@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module add postgresql` for a database of 1 GiB that clients write to; mistakes at a mirror's beginning.
+"""`farmctl module add postgresql` for a database of 1 GiB that clients write to; and again after a removal.
 
 `pytest -s` shows the times.
 """
@@ -98,20 +98,3 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     assert "db moves to node2" in lab.server("node1").run(["farmctl", "module", "stop", "db"]).stderr
     database.wait_state(lab, "node2", database.SERVES)
     assert sql(lab, "TABLE late") == "7\n"
-
-
-def test_a_lost_primary_does_not_start_its_database_after_a_removal(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
-    database.protect(lab, package)
-    for node in database.PAIR:
-        must(lab, node, "systemctl", "disable", "postgresql")
-    database.lose_power(lab, "node1")
-    database.wait_state(lab, "node2", "ALONE (Ready)")
-    must(lab, "node2", "farmctl", "module", "remove", "db")
-    must(lab, "node2", "systemctl", "start", "postgresql@15-main")
-
-    database.get_power(lab, "node1")
-    must(lab, "node1", "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
-    starts = "until systemctl is-active postgresql@15-main; do sleep 0.2; done"
-    never(lab.server("node1").run(["timeout", "15", "sh", "-c", starts]).returncode == 0, "two databases take writes")
-    assert must(lab, "node2", "runuser", "-u", "postgres", "--", "psql", "-Atc", "SELECT count(*) FROM t") == "0\n"

@@ -1,18 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The life of a cluster of whole servers, under load: one joins, is changed, upgraded, rebooted, replaced, removed."""
+"""The life of a cluster of whole servers, under load: one joins, is upgraded, rebooted, replaced, removed."""
 
 from __future__ import annotations
 
 import json
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from farmd.client import Client
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
@@ -106,13 +107,35 @@ def browse(lab: Lab, path: str, *more: str) -> str:
     return lab.server("node1").run(["curl", "-sk", *kept, *more, f"https://127.0.0.1:4807{path}"]).stdout
 
 
+def ended(lab: Lab, ask: Callable) -> dict:
+    """What `ask` answers once the operation is done. It runs in a unit of its own, and outlives restarts of farmd."""
+    data = {}
+
+    def has_ended() -> bool:
+        data.update(ask().data)
+        return any(one["outcome"] for one in data.get("steps", ()))
+
+    Farm(lab).wait("the operation ends", has_ended, seconds=600)
+    assert data["steps"][-1]["outcome"] == "done", data
+    return data
+
+
 def test_another_version_comes_server_by_server_from_the_console(lab: Lab, package: Path, tmp_path: Path) -> None:
     lab.server("node1").path("/var/tmp/new.deb").write_bytes(newer(package, tmp_path).read_bytes())
     password = json.loads(ctl(lab, "node1", "--json", "user", "add", "ops"))["data"]["password"]
     browse(lab, "/login", "--data-urlencode", "name=ops", "--data-urlencode", f"password={password}")
     with nobody_notices(lab):
         browse(lab, "/upgrade", "-F", "package=@/var/tmp/new.deb")
-        Farm(lab).wait("node1 is the last one", lambda: "node1 runs 9.9.9" in browse(lab, "/upgrade"), seconds=600)
+        state = ended(lab, lab.api("node1").upgrade_state)
+
+    def outcomes() -> list[str]:
+        return [one["data"]["outcome"] for one in Farm(lab).events("node1") if one["type"] == "upgrade.ended"]
+
+    upgraded = [(one["node"], one["values"]["version"]) for one in state["steps"] if one["step"] == "upgraded"]
+    assert upgraded == [("node2", "9.9.9"), ("node3", "9.9.9"), ("node1", "9.9.9")]
+    assert state["of_all"].endswith("all servers run the new version")
+    Farm(lab).wait("the end is logged", lambda: outcomes() == ["done"], seconds=60)
+    Farm(lab).wait("the console says so", lambda: "node1 runs 9.9.9" in browse(lab, "/upgrade"), seconds=60)
     for node in NODES:
         assert "9.9.9" in lab.server(node).run(["dpkg-query", "--show", "farmd"]).stdout
 
@@ -204,10 +227,14 @@ def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
     Farm(lab).wait_serving(NODES, seconds=120)
 
 
-def test_a_removed_server_is_refused(lab: Lab) -> None:
+def test_a_removal_reports_its_steps_and_the_server_is_refused(lab: Lab) -> None:
+    api = Client(lab.server("node1").path("/run/farmd/api.sock"), timeout_s=30)
     with nobody_notices(lab, but="node3"):
-        ctl(lab, "node1", "remove", "node3")
+        api._call("POST", "/v1/members/node3/remove", "Operation", {})
+        removal = ended(lab, lambda: api._call("GET", "/v1/errands/removal", "Errand"))
         Farm(lab).wait_serving(NODES[:2], seconds=60)
+    assert [one["values"]["keys"] for one in removal["steps"] if one["step"] == "rekey"] == ["add", "use", "drop"]
+    assert "node3 is no longer a member" in removal["text"]
     lab.server("node3").run(["systemctl", "restart", "farmd"])
     time.sleep(5)
     assert [member["name"] for member in Farm(lab).status("node1")["members"]] == NODES[:2]

@@ -17,6 +17,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
+from tests.promises import never
 from tests.servers import database
 from tests.servers.campaign import HARMS, Campaign
 from tests.servers.conftest import MakeServers
@@ -179,3 +180,24 @@ def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: 
         database.wait_state(lab, other(serving), "WAIT")
         get_power(lab, serving)
         in_order(lab, serving)
+
+
+def test_a_lost_primary_does_not_start_its_database_after_a_removal(lab: Lab) -> None:
+    """It comes last, as it ends the module."""
+    lost = primary(lab)
+    left = other(lost)
+    in_order(lab, lost)
+    database.sql(lab, "CREATE TABLE kept AS SELECT 7")
+    for node in database.PAIR:
+        database.must(lab, node, "sh", "-ec", "systemctl disable postgresql; sync -f /")
+    lose_power(lab, lost)
+    database.wait_state(lab, left, "ALONE (Ready)")
+    database.must(lab, left, "farmctl", "module", "remove", "db")
+    database.must(lab, left, "systemctl", "start", "postgresql@15-main")
+
+    get_power(lab, lost)
+    is_removed = "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done"
+    database.must(lab, lost, "timeout", "120", "sh", "-c", is_removed)
+    starts = "until systemctl is-active postgresql@15-main; do sleep 0.2; done"
+    never(lab.server(lost).run(["timeout", "15", "sh", "-c", starts]).returncode == 0, "two databases take writes")
+    assert database.must(lab, left, "runuser", "-u", "postgres", "--", "psql", "-Atc", "TABLE kept") == "7\n"

@@ -16,7 +16,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS
 from farmd.lab.serverdisk import sources_for
 from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
-from tests.servers.database import NODES, form_farm, must
+from tests.servers.database import PAIR, form_farm, must
 
 pytestmark = pytest.mark.lab
 
@@ -26,7 +26,7 @@ APT = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qy", "--no-install-
 
 def download_debian_13(lab: Lab) -> None:
     """Once for all servers. Only this step sees this machine's network: packages' scripts run in the server's own."""
-    first, *others = map(lab.server, NODES)
+    first, *others = map(lab.server, PAIR)
     for file in first.path(SOURCES).iterdir():
         file.write_text(sources_for(13, file.read_text()))
     for command in (["update", "--error-on=any"], ["full-upgrade", "--download-only"]):
@@ -44,17 +44,17 @@ def upgrade(lab: Lab, node: str) -> None:
     lab.power(node, Power.REBOOT)
     must(lab, node, "farmctl", "status", "--wait")
     must(lab, node, "farmctl", "undrain", node)
-    Farm(lab).wait_serving(NODES, seconds=120)
+    Farm(lab).wait_serving(PAIR, seconds=120)
 
 
 @pytest.mark.timeout(3000)
 def test_no_client_is_refused(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(len(NODES), clients=1, debian=(12,))
+    lab = make_servers(len(PAIR), clients=1, debian=(12,))
     form_farm(lab, package)
     download_debian_13(lab)
 
     with Newcomers(lab.plan, 0.05, PORT_BY_ADDRESS, ipv6=False) as newcomers:
-        for node in NODES:
+        for node in PAIR:
             upgrade(lab, node)
         upgraded_ns = time.time_ns()
         Farm(lab).wait("clients come to the upgraded cluster", lambda: len(newcomers.since(upgraded_ns)) > 20)
@@ -62,6 +62,6 @@ def test_no_client_is_refused(make_servers: MakeServers, package: Path) -> None:
     came = newcomers.since(0)
     print(f"{len(came)} clients; the longest wait for a connection was {max(one.wait_ms for one in came):.0f} ms")
     assert [one for one in came if one.fate is not Fate.ANSWERED] == []
-    for node in NODES:
+    for node in PAIR:
         assert must(lab, node, "cat", "/etc/debian_version").startswith("13.")
         assert "python3.13" in must(lab, node, "sh", "-c", "readlink /proc/$(systemctl show -P MainPID farmd)/exe")

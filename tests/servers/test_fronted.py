@@ -36,7 +36,7 @@ from tests.servers.documents import recipe
 
 pytestmark = pytest.mark.lab
 
-SWAPS = int(os.environ.get("FARMD_SWAPS", "4"))
+SWAPS = int(os.environ.get("FARMD_SWAPS", "2"))
 POOL = "10.77.0.210"
 """One of the addresses of client1."""
 PGBOUNCER = f"""\

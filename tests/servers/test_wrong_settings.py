@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from farmd.lab.lab import Lab
 from tests.servers.conftest import MakeServers
-from tests.servers.database import LISTEN, PACKAGES, add_module, form_farm, must, wait_listed
+from tests.servers.database import LISTEN, PACKAGES, add_module, form_farm, must, other, primary, wait_listed
 from tests.servers.test_deciding import wait_said
 
 pytestmark = pytest.mark.lab
@@ -21,19 +22,24 @@ _MISTAKES = (
 )
 
 
-def test_only_settings_that_would_fail_a_start_refuse_a_swap(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(2, packages=PACKAGES)
+def append(lab: Lab, file: str, line: str) -> None:
+    must(lab, "node1", "sh", "-c", f"echo '{line}' >>/etc/postgresql/15/main/{file}")
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers: MakeServers, package: Path) -> Lab:
+    lab = module_servers(2, packages=PACKAGES)
     form_farm(lab, package)
-    server = lab.server("node1")
-
-    def append(file: str, line: str) -> None:
-        must(lab, "node1", "sh", "-c", f"echo '{line}' >>/etc/postgresql/15/main/{file}")
-
-    append("postgresql.conf", "port = 5544\nssl = off")
+    append(lab, "postgresql.conf", "port = 5544\nssl = off")
     must(lab, "node1", "sh", "-c", f"{LISTEN}systemctl restart {_UNIT}")
     add_module(lab, "postgresql", "db", "")
+    return lab
+
+
+def test_only_settings_that_would_fail_a_start_refuse_a_swap(lab: Lab) -> None:
+    server = lab.server("node1")
     for file, line, named in _MISTAKES:
-        append(file, line)
+        append(lab, file, line)
         server.run(["systemctl", "reload", _UNIT])
         for order, word in (("module swap db", named), ("status", named), ("drill db --standby", "FATAL")):
             done = server.run(["farmctl", *order.split()])
@@ -42,30 +48,28 @@ def test_only_settings_that_would_fail_a_start_refuse_a_swap(make_servers: MakeS
         must(lab, "node1", "sed", "-i", "$d", f"/etc/postgresql/15/main/{file}")
 
     # PostgreSQL's views show an error for each of these, but it starts.
-    append("pg_hba.conf", "hostssl all all 10.0.0.0/8 trust")
-    append("postgresql.conf", "shared_buffers = 64MB")
+    append(lab, "pg_hba.conf", "hostssl all all 10.0.0.0/8 trust")
+    append(lab, "postgresql.conf", "shared_buffers = 64MB")
     must(lab, "node1", "systemctl", "reload", _UNIT)
     assert "databases" in must(lab, "node1", "farmctl", "drill", "db", "--standby")
     must(lab, "node1", "farmctl", "module", "swap", "db")
     wait_listed(lab, "node2", "db", "PRIM  ")
+    wait_listed(lab, "node1", "db", "SECOND  Ready")
 
 
-def test_status_names_a_typo_in_module_toml_and_a_stopped_module(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(2, packages=PACKAGES)
-    form_farm(lab, package)
-    must(lab, "node1", "sh", "-c", f"{LISTEN}systemctl restart {_UNIT}")
-    add_module(lab, "postgresql", "db", "")
+def test_status_names_a_typo_in_module_toml_and_a_stopped_module(lab: Lab) -> None:
+    here = primary(lab)
     edit = "sed -i s/={}/={}/ /etc/farmd/modules/db/module.toml && farmctl apply"
 
-    must(lab, "node1", "sh", "-c", edit.format("1min", "1mni"))
-    wait_said(lab, "node1", "would not start again", "1mni")
-    must(lab, "node1", "sh", "-c", edit.format("1mni", "2min"))
+    must(lab, here, "sh", "-c", edit.format("1min", "1mni"))
+    wait_said(lab, here, "would not start again", "1mni")
+    must(lab, here, "sh", "-c", edit.format("1mni", "2min"))
 
-    for node in ("node2", "node1"):
+    for node in (other(here), here):
         must(lab, node, "farmctl", "module", "stop", "db")
-    for node in ("node2", "node1"):
+    for node in (other(here), here):
         wait_said(lab, node, "NOT HEALTHY: mirror db: nobody serves its module", "module start db` on both servers")
         assert "module start db" in lab.server(node).run(["farmctl", "module", "prim", "db"]).stderr
-    for node in ("node1", "node2"):
+    for node in (here, other(here)):
         must(lab, node, "farmctl", "module", "start", "db")
-    must(lab, "node1", "farmctl", "status", "--wait", "--wait-duration", "30")
+    must(lab, here, "farmctl", "status", "--wait")
