@@ -20,7 +20,7 @@ from tests.promises import never
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, must, wait_listed
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="installations", by="file")]
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "ansible"
 SECRET = "a-password-in-a-module"

@@ -25,6 +25,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
 
 pytestmark = pytest.mark.lab
+mishap = pytest.mark.rotates(2, group="mishap")
 
 NODES = ["node1", "node2", "node3"]
 
@@ -82,6 +83,7 @@ def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
         Farm(lab).wait_serving(NODES, seconds=60)
 
 
+@mishap
 def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> None:
     with nobody_notices(lab, but="node3"):
         ctl(lab, "node3", "drain", "node3", "--no-wait")
@@ -140,6 +142,7 @@ def test_another_version_comes_server_by_server_from_the_console(lab: Lab, packa
         assert "9.9.9" in lab.server(node).run(["dpkg-query", "--show", "farmd"]).stdout
 
 
+@mishap
 def test_a_version_that_does_not_serve_goes_back_by_itself(lab: Lab, package: Path, tmp_path: Path) -> None:
     file = newer(package, tmp_path, version="9.9.10", breaks=True)
     lab.server("node1").path("/var/tmp/bad.deb").write_bytes(file.read_bytes())
@@ -160,6 +163,7 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
     Farm(lab).wait("it is logged", lambda: "leave.requested" in {one["type"] for one in Farm(lab).events("node2")})
 
 
+@mishap
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
     ctl(lab, "node3", "leave")
@@ -182,6 +186,7 @@ def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> N
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
+@mishap
 def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     def leaves() -> bool:
         return "node2 leaves the farm" in lab.server("node1").run(["farmctl", "status"]).stdout
@@ -196,6 +201,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     Farm(lab).wait_serving(NODES, seconds=120)
 
 
+@mishap
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     lab.power("node3", Power.CUT)
     Farm(lab).wait_serving(NODES[:2], seconds=60)
@@ -210,6 +216,7 @@ def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
+@mishap
 def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
     for node in NODES[1:]:
         lab.power(node, Power.CUT)

@@ -15,7 +15,7 @@ from tests.servers.bytecode import install, install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PACKAGES, PAIR, must
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
 
 DATA = "/var/lib/postgresql/15/main"
 UNIT = "postgresql@15-main"

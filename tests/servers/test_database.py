@@ -24,6 +24,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import committing_clients, get_power, goes_on, in_order, lose_power, other, primary
 
 pytestmark = pytest.mark.lab
+mishap = pytest.mark.rotates(2, group="mishap")
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +35,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 @pytest.mark.parametrize("harm", HARMS)
-@pytest.mark.rotates(5)
+@pytest.mark.rotates(8)
 def test_the_database_goes_on_and_loses_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
     Campaign(lab, tmp_path).turns([harm])
 
@@ -52,6 +53,7 @@ def a_quiet_client_is_reset(lab: Lab) -> Iterator[None]:
             b"".join(iter(lambda: quiet.recv(4096), b""))
 
 
+@mishap
 def test_a_quiet_client_that_only_the_old_primary_knows_is_woken_after_a_split(lab: Lab) -> None:
     first = primary(lab)
     time.sleep(7)  # The standby has asked for the clients by then.
@@ -65,6 +67,7 @@ def test_a_quiet_client_that_only_the_old_primary_knows_is_woken_after_a_split(l
     in_order(lab, other(first))
 
 
+@mishap
 def test_a_quiet_client_is_woken_by_a_server_that_has_never_seen_it_and_cannot_reach_it_at_first(lab: Lab) -> None:
     first = primary(lab)
     with a_quiet_client_is_reset(lab):
@@ -100,6 +103,7 @@ def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:
     Farm(lab).wait("programs on all servers reach it there", all_reach_one)
 
 
+@mishap
 def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: Lab) -> None:
     def shows(*words: str) -> None:
         def is_shown() -> bool:
@@ -118,6 +122,7 @@ def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: 
     in_order(lab, here)
 
 
+@mishap
 def test_a_swap_to_a_server_where_it_cannot_start_fails_and_says_why(lab: Lab) -> None:
     here = primary(lab)
     there, unit, swap = other(here), "postgresql@15-main", ["farmctl", "module", "swap", "db", "--wait", "180"]
@@ -151,6 +156,7 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
     assert 1 / 3 < max(json.loads(said)["data"]["pauses_ms"]) * 1e6 / (last_ns - first_ns) < 3
 
 
+@mishap
 def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_path: Path) -> None:
     here = primary(lab)
     in_order(lab, here)
@@ -168,6 +174,7 @@ def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_p
             database.must(lab, other(here), "nft", "delete table inet wall")
 
 
+@mishap
 def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: Path) -> None:
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:
@@ -182,6 +189,7 @@ def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: 
         in_order(lab, serving)
 
 
+@mishap
 def test_a_lost_primary_does_not_start_its_database_after_a_removal(lab: Lab) -> None:
     """It comes last, as it ends the module."""
     lost = primary(lab)

@@ -45,6 +45,7 @@ from tests.servers.database import (
 )
 
 pytestmark = pytest.mark.lab
+rare_case = pytest.mark.rotates(3, group="rare_case")
 
 PORT, WITNESS = 8081, NODES[2]
 ARBITERS = {"none": "operator", "file": "file", "etcd": "etcd", "witness": "voters"}
@@ -205,6 +206,7 @@ def stays_out(lab: Lab, node: str) -> None:
 
 
 @pytest.mark.parametrize("harm", [without_power, without_cable])
+@rare_case
 def test_without_a_third_vote_the_primary_goes_on(lab: Lab, tmp_path: Path, harm: Harm) -> None:
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, other(node)):
@@ -213,6 +215,7 @@ def test_without_a_third_vote_the_primary_goes_on(lab: Lab, tmp_path: Path, harm
 
 
 @pytest.mark.parametrize("harm", [without_power, without_cable])
+@rare_case
 def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
     lab: Lab, tmp_path: Path, harm: Harm
 ) -> None:
@@ -227,6 +230,7 @@ def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
             go_on(lab, told)
 
 
+@rare_case
 def test_without_a_third_vote_a_blocked_port_leads_to_no_second_primary(lab: Lab, tmp_path: Path) -> None:
     node = choose(lab, "none")
     namespace = lab.plan.host(node).namespace
@@ -242,6 +246,7 @@ def test_without_a_third_vote_a_blocked_port_leads_to_no_second_primary(lab: Lab
             netns.nft(namespace, "delete table inet blocked")
 
 
+@rare_case
 def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
     lab: Lab, tmp_path: Path, etcd: subprocess.Popen[bytes]
 ) -> None:
@@ -271,6 +276,7 @@ def test_with_a_third_vote_the_secondary_takes_over(lab: Lab, tmp_path: Path, vo
         go_on(lab, told)
 
 
+@rare_case
 def test_the_secondary_takes_over_from_a_primary_whose_disk_hangs(lab: Lab, tmp_path: Path) -> None:
     node = choose(lab, "witness")
     with counting(lab, tmp_path) as told, with_frozen_disk(lab, node):
@@ -278,6 +284,7 @@ def test_the_secondary_takes_over_from_a_primary_whose_disk_hangs(lab: Lab, tmp_
         go_on(lab, told)
 
 
+@rare_case
 def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
     """SafeKit's `failover="off"`."""
     choose(lab, "witness")
@@ -290,6 +297,7 @@ def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
             go_on(lab, told)
 
 
+@rare_case
 def test_the_default_primary_gets_the_module_and_gets_it_back(lab: Lab, tmp_path: Path) -> None:
     """SafeKit's `defaultprim`."""
     home = other(choose(lab, "witness"))
@@ -303,6 +311,7 @@ def test_the_default_primary_gets_the_module_and_gets_it_back(lab: Lab, tmp_path
         assert state(lab, home) == "PRIM (Ready)"
 
 
+@rare_case
 def test_an_old_copy_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> None:
     def counted() -> list[int]:
         """The next number, and the one that the application found when it started."""

@@ -18,7 +18,7 @@ from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, form_farm, must
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
 
 SOURCES = "/etc/apt/sources.list.d"
 APT = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qy", "--no-install-recommends", "-oDpkg::Use-Pty=0"]

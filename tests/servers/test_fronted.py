@@ -34,7 +34,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, Commits, committing_clients, goes_on, in_order, must, other
 from tests.servers.documents import recipe
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
 
 SWAPS = int(os.environ.get("FARMD_SWAPS", "2"))
 POOL = "10.77.0.210"
@@ -123,7 +123,6 @@ def test_haproxy_follows_the_primary(lab: Lab, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", ["cable", "frozen-reads"])
-@pytest.mark.rotates(1)
 def test_haproxy_leaves_a_primary_that_runs_on(lab: Lab, tmp_path: Path, harm: str) -> None:
     with watching_health(lab) as said_yes:
         (turn,) = Campaign(lab, tmp_path).turns([harm])

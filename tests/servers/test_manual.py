@@ -25,6 +25,7 @@ from tests.servers.documents import ROOT, blocks, recipe
 from tests.servers.terminal import HERE, follow, in_lab, type_in
 
 pytestmark = pytest.mark.lab
+postgresql_page = pytest.mark.rotates(1, group="postgresql_page")
 
 
 def servers(make_servers: MakeServers, package: Path, *packages: str, installed: Sequence[str]) -> Lab:
@@ -97,6 +98,7 @@ class TestWebsite:
         assert set(listed) == {(path, method.upper()) for path, methods in paths.items() for method in methods}
 
 
+@postgresql_page
 def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers: MakeServers, package: Path) -> None:
     lab = servers(make_servers, package, "postgresql", installed=NODES)
     sh(lab, "node1", in_lab("echo 'host all all 192.0.2.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf"))
@@ -120,6 +122,7 @@ def test_the_postgresql_guide_ends_with_a_database_that_fails_over(make_servers:
     Farm(lab).wait("the last node serves", has_the_row, seconds=90)
 
 
+@postgresql_page
 def test_the_postgresql_example(make_servers: MakeServers, package: Path) -> None:
     lab = servers(make_servers, package, "postgresql", installed=NODES)
     assert "accepting connections" in example(lab, "postgresql")

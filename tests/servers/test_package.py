@@ -16,6 +16,7 @@ from farmd.lab.plan import GATEWAY, VIP
 from tests.servers.conftest import MakeServers, newer
 
 pytestmark = pytest.mark.lab
+mishap = pytest.mark.rotates(2, group="mishap")
 
 NODES = ["node1", "node2"]
 FARM_TOML = f"""\
@@ -107,7 +108,7 @@ def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
     [FARM_TOML.replace('"web"', '"wbe"'), f'{FARM_TOML}[node]\ninterfaces = ["eht0"]\n', ""],
     ids=["name", "interface", "empty"],
 )
-@pytest.mark.rotates(1)
+@mishap
 def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo: str) -> None:
     server = lab.server("node1")
     Farm(lab).wait_serving(NODES, seconds=120)
@@ -120,6 +121,7 @@ def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo
     Farm(lab).wait("status names the edit", lambda: "farm.toml.edited" in server.run(["farmctl", "status"]).stdout)
 
 
+@mishap
 def test_an_edit_after_a_leave_may_rename_the_farm(lab: Lab) -> None:
     for node, verb in zip(NODES, ("--version", "reload"), strict=True):
         script = (
@@ -145,6 +147,7 @@ def test_an_upgrade_restarts_farmd_and_leaves_its_engine(lab: Lab, package: Path
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
+@mishap
 def test_systemd_ends_a_farmd_that_hangs_and_starts_another(lab: Lab) -> None:
     hangs, engine = _pids(lab)
     lab.server("node1").run(["kill", "-STOP", hangs.strip()])

@@ -25,7 +25,7 @@ from tests.servers.conftest import MakeServers, newer
 from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_order, must, other
 from tests.servers.test_cluster import ctl, nobody_notices
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
 
 ROOT = Path(__file__).parents[2]
 OPEN_STORES_LATE = """

@@ -23,7 +23,7 @@ from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_powe
 from tests.servers.documents import recipe
 from tests.servers.harms import HARMS, MOVES, Victims
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
 
 PACKAGES = (
     *("mariadb-server", "samba", "firebird3.0-server", "firebird3.0-utils"),

@@ -12,7 +12,7 @@ from tests.servers import database
 from tests.servers.conftest import MakeServers
 from tests.servers.database import committing_clients, get_power, goes_on, in_order, lose_power, other, primary
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,6 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 
 @pytest.mark.parametrize("also", ["node3", "node4"])
-@pytest.mark.rotates(1)
 def test_the_database_fails_over_while_a_third_server_is_off(lab: Lab, tmp_path: Path, also: str) -> None:
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:

@@ -20,6 +20,7 @@ from tests.servers.database import wait_state
 from tests.servers.test_firewall import sh
 
 pytestmark = pytest.mark.lab
+network = pytest.mark.rotates(1, group="network")
 
 _RULES = "policy drop; ct state established,related accept; iif lo accept; meta l4proto { 1, 58 } accept;"
 _FIREWALL = f"sed -i 's/hook input priority filter;/& {_RULES}/' /etc/nftables.conf; systemctl enable --now nftables"
@@ -67,6 +68,7 @@ def wait_fetched(lab: Lab, host: str, url: str, wanted: str) -> None:
     Farm(lab).wait(f"{url} tells {host}: {wanted}", lambda: fetch(lab, host, url) == wanted, seconds=60)
 
 
+@network
 def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
     make_servers: MakeServers, package: Path
 ) -> None:
@@ -117,6 +119,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
         serves_notes("node1")
 
 
+@network
 def test_a_cluster_without_a_vip_says_how_a_server_of_another_subnet_gets_in(
     make_servers: MakeServers, package: Path
 ) -> None:
@@ -139,6 +142,7 @@ def test_a_cluster_without_a_vip_says_how_a_server_of_another_subnet_gets_in(
         assert [one["name"] for one in status(lab)["members"]] == ["node1"]
 
 
+@network
 def test_servers_form_a_cluster_by_ipv6(make_servers: MakeServers, package: Path) -> None:
     with rented(make_servers, package, 2, Routing.HOSTS) as lab:
         first, second = (host.addresses[1].ip for host in lab.plan.members)

@@ -26,7 +26,7 @@ from tests.servers.database import NODES, PAIR, form_farm, get_power, lose_power
 from tests.servers.test_cluster import ctl
 from tests.servers.test_ready_mirrors import GUEST_PORT, PACKAGES, boot_sector
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
 
 _ROWS = "CREATE TABLE t (n INT); INSERT INTO t VALUES (42)"
 _FILES = Path(__file__).with_name("safekit")
@@ -197,7 +197,6 @@ def test_a_farm_package_serves_restarts_and_gives_its_clients_away(lab: Lab) -> 
 
 
 @pytest.mark.parametrize("one", DATABASES, ids=lambda one: one.name)
-@pytest.mark.rotates(1)
 def test_a_database_is_started_again_and_handed_over(lab: Lab, one: Database) -> None:
     wait_answer(lab, one)
     sh(lab, "node1", f"systemctl kill --signal=KILL {one.service}")

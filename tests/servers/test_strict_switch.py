@@ -19,7 +19,7 @@ from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import NODES, ctl
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
 
 CONNECTIONS = 1000
 

@@ -26,6 +26,7 @@ from tests.servers.installing import NODES, assert_served_by, form, must
 from tests.servers.terminal import type_in
 
 pytestmark = pytest.mark.lab
+mishap = pytest.mark.rotates(1, group="mishap")
 
 NAME = "www.example.com"
 _BARE = f"""
@@ -206,6 +207,7 @@ def test_the_guide_ends_with_https_on_both_servers(lab, folder):
 
 
 @pytest.mark.usefixtures("logs")
+@mishap
 def test_the_other_node_renews_with_the_same_account_after_a_power_cut_in_mid_renewal(lab):
     spread_connections(lab)
     first, dying = wait_shown(lab, NODES), renewer(lab)
@@ -229,6 +231,7 @@ def test_the_other_node_renews_with_the_same_account_after_a_power_cut_in_mid_re
 
 
 @pytest.mark.usefixtures("logs", "site")
+@mishap
 def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mixed_page(lab, folder):
     floor, script = folder / "floor", folder / "check.lua"
     script.write_text(_CHECK)
@@ -286,6 +289,7 @@ def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mi
 
 
 @pytest.mark.usefixtures("logs", "site")
+@mishap
 def test_a_node_that_loses_power_with_an_unflushed_release_returns_with_the_published_page(lab):
     must(lab, "node1", "echo old > /var/www/shop/release; farmctl sync")
     # The directory's fsync puts the new name on the disk, but not the file's contents.
@@ -304,6 +308,7 @@ def begins_with(file, text):
     return False
 
 
+@mishap
 def test_beside_a_release_without_shared_paths_nothing_is_shared_and_both_serve(make_servers, package):
     lab = make_servers(len(NODES), clients=1)
     previous = recordings.package(recordings.FORMAT_2)

@@ -16,7 +16,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter, asking
 from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, get_power, lose_power, must, wait_listed
 
-pytestmark = pytest.mark.lab
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="pairs", by="file")]
 
 PORTS = {"one": 8081, "two": 8082}
 HOME = dict(zip(PORTS, PAIR, strict=True))
@@ -61,7 +61,6 @@ def has_both(lab: Lab, node: str) -> bool:
 
 
 @pytest.mark.parametrize("way_back_s", [0, 0.1, 0.3, 0.6, None])
-@pytest.mark.rotates(2)
 def test_both_are_served_when_only_the_way_between_the_servers_breaks(
     crossed: Lab, way_back_s: float | None, tmp_path: Path
 ) -> None:
