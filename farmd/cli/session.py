@@ -114,11 +114,10 @@ def wait_for_start(socket: Path) -> None:
 
 
 def _is_unit_active() -> bool:
-    import subprocess
+    from farmd.base import programs
 
-    with suppress(OSError, subprocess.SubprocessError):
-        command = ["systemctl", "is-active", "farmd.service"]
-        return subprocess.run(command, capture_output=True, check=False, timeout=_START_S).returncode == 0
+    with suppress(OSError):
+        return not programs.run(["systemctl", "is-active", "farmd.service"], _START_S).status
     return False
 
 

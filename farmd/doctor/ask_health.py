@@ -4,9 +4,9 @@
 from __future__ import annotations
 
 import errno
-import http.client
 from ipaddress import ip_address
 
+from farmd.base.net.blocking_http import HttpServer
 from farmd.config.farm.values import Listen
 from farmd.doctor.facts import HealthFacts
 from farmd.model.rules import at_port
@@ -20,15 +20,10 @@ def ask(place: Listen) -> HealthFacts:
     loopback = ip_address("127.0.0.1" if place.address.version == 4 else "::1")
     address = loopback if place.address.is_unspecified else place.address
     url = f"http://{at_port(address, place.port)}/health"
-    connection = http.client.HTTPConnection(str(address), place.port, timeout=_TIMEOUT_S)
     try:
-        connection.request("GET", "/health")
-        answer = connection.getresponse()
-        text = answer.read(_LONGEST).decode(errors="replace").strip()
+        answer, body = HttpServer(str(address), place.port, _TIMEOUT_S).request("GET", "/health", {}, b"", _LONGEST)
     except TimeoutError:
         return HealthFacts(url, None, "", errno.ETIMEDOUT)
-    except (OSError, http.client.HTTPException) as error:
-        return HealthFacts(url, None, "", getattr(error, "errno", None) or errno.EPROTO)
-    finally:
-        connection.close()
-    return HealthFacts(url, answer.status, text, 0)
+    except OSError as error:
+        return HealthFacts(url, None, "", error.errno or errno.EPROTO)
+    return HealthFacts(url, answer.status, body.decode(errors="replace").strip(), 0)

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import select
 import socket
-import struct
 import time
 
 from farmd.base.errors import reason
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.config.farm.values import FarmConfig
 from farmd.doctor.flood import FloodTally, FrameTarget, decode, encode
 from farmd.findings.catalogue.tools import FLOOD_TEST_FAILED
@@ -16,19 +16,15 @@ from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.model.interfaces import InterfaceFacts
 
 _EVERY_S = 0.2
-_SOL_PACKET, _ADD_MEMBERSHIP, _MULTICAST, _UNICAST = 263, 1, 0, 3
-"""PACKET_ADD_MEMBERSHIP with PACKET_MR_...: the NIC takes one more address while the socket is open."""
 
 
 def run(config: FarmConfig, link: InterfaceFacts, seconds: float) -> FloodTally:
     """Send and listen on `link` for `seconds`. Raises KernelError."""
     tally = FloodTally(config.me.id)
     try:
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0) as wire:
+        with PacketSocket() as wire:
             wire.bind((link.name, ETH_P_FARM))
-            kind = _MULTICAST if config.virtual_mac[0] & 1 else _UNICAST
-            request = struct.pack("=iHH8s", link.ifindex, kind, 6, config.virtual_mac)
-            wire.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, request)
+            wire.also_receive(link.ifindex, config.virtual_mac)
             end = time.monotonic() + seconds
             while time.monotonic() < end:
                 for kind in FrameTarget:

@@ -12,7 +12,6 @@ import errno
 import os
 import socket
 import struct
-import subprocess
 from array import array
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -21,6 +20,7 @@ from ipaddress import IPv4Address, IPv6Address
 from itertools import compress
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import FilterLink, Map, Program, kernel_error
 from farmd.model.rules import Address, ClientConnection, Protocol, RuleBook
@@ -106,14 +106,14 @@ def take_away(ifindex: int, pin_dir: Path) -> None:
 
 def _remove_unused_qdisc(ifindex: int) -> None:
     """It would keep a traffic shaper from adding the qdisc `ingress`."""
-    with suppress(OSError, subprocess.SubprocessError):  # The interface may be gone, or `tc` not installed.
+    with suppress(OSError):  # The interface may be gone, or `tc` not installed.
         name = socket.if_indextoname(ifindex)
         if not any(_tc("filter", "show", "dev", name, side) for side in ("ingress", "egress")):
             _tc("qdisc", "del", "dev", name, "clsact")
 
 
-def _tc(*words: str) -> bytes:
-    return subprocess.run(["tc", *words], capture_output=True, check=True, timeout=10).stdout.strip()
+def _tc(*words: str) -> str:
+    return programs.run(["tc", *words], 10).checked().strip()
 
 
 def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:

@@ -14,6 +14,7 @@ import struct
 from collections.abc import Iterable
 from contextlib import suppress
 
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.filter._libbpf import lib
 
 _TYPE = int(lib.FARM_PROOF_TYPE)
@@ -31,9 +32,8 @@ class Proofs:
 
     def __init__(self) -> None:
         """Raises OSError."""
-        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        self._wire = socket.socket(socket.AF_PACKET, kind, socket.htons(_TYPE))
-        self._marked = socket.socket(socket.AF_PACKET, kind, 0)
+        self._wire = PacketSocket(_TYPE)
+        self._marked = PacketSocket()
         self._marked.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, lib.FARM_PROOF_MARK)
 
     def passes_fence(self, interface: str, mac: bytes) -> bool:

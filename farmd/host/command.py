@@ -1,31 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs a program to its end and reads what it writes."""
+"""Runs a program to its end and reads what it writes, without blocking the event loop."""
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 
 from farmd.base.errors import reason
+from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import PROGRAM_MISSING
 
 _NOTHING, _PIPE = asyncio.subprocess.DEVNULL, asyncio.subprocess.PIPE
 _MOST_BYTES = 64 << 20
 """Of each stream. Far more than any answer: it only keeps a runaway program from filling farmd's memory."""
-
-
-@dataclass(frozen=True, slots=True)
-class CommandEnd:
-    """How it ended."""
-
-    status: int
-    output: str
-    errors: str
-
-    @property
-    def failure(self) -> str:
-        """Why it failed, in its own words; "" if it did not."""
-        return (" ".join(self.errors.split()) or f"exit status {self.status}") if self.status else ""
 
 
 async def run(argv: list[str], next_step: str, timeout_s: float | None = None) -> CommandEnd:

@@ -7,7 +7,6 @@ import json
 import os
 import re
 import socket
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
@@ -17,6 +16,7 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
+from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.findings.catalogue.bgp import ROUTING_DAEMON_FAILED, ROUTING_DAEMON_UNREACHABLE
 from farmd.host import systemd
@@ -135,15 +135,12 @@ def _connect_as_root(line: socket.socket, path: Path) -> int:
         back.settimeout(_ANSWER_S)
         words = [sys.executable, "-I", "-S", "-c", _CONNECT, str(path), address]
         argv = systemd.unconfined(words, "farmd connects to the routing daemon", Path("/"), (), _HELPER_S)
-        try:
-            done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=_HELPER_S, check=False)
-        except subprocess.TimeoutExpired as error:
-            raise TimeoutError("systemd-run takes too long") from error
-        if not done.returncode:
+        done = programs.run(argv, _HELPER_S)
+        if not done.status:
             for connected in socket.recv_fds(back, 1, 1)[1]:
                 os.dup2(connected, line.fileno(), inheritable=False)
                 os.close(connected)
-    return done.returncode
+    return done.status
 
 
 def _ask(line: socket.socket, question: str, end: re.Pattern[bytes]) -> str:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import http.client
 import ssl
 import time
 from collections.abc import Mapping, Sequence
@@ -13,6 +12,7 @@ from typing import Any, NamedTuple
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
+from farmd.base.net.blocking_http import HttpServer
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.config.farm.values import API_PORT
@@ -69,15 +69,8 @@ class RemoteServer(Client):
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        connection = http.client.HTTPSConnection(self._address, PORT, timeout=within_s, context=self._tls)
-        try:
-            connection.request(method, target, payload, dict(headers))
-            answer = connection.getresponse()
-            return answer.status, answer.read()
-        except http.client.HTTPException as error:
-            raise OSError(str(error) or type(error).__name__) from error
-        finally:
-            connection.close()
+        answer, body = HttpServer(self._address, PORT, within_s, self._tls).request(method, target, headers, payload)
+        return answer.status, body
 
     def _timed_out(self, method: str) -> FarmError:
         return JOIN_TIMED_OUT.error(address=self._address, within_s=self.timeout_s)
@@ -105,15 +98,12 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 
     Raises PeerError if nobody answers.
     """
-    connection = http.client.HTTPSConnection(address, PORT, timeout=within_s, context=tls.unchecked())
+    server = HttpServer(address, PORT, within_s, tls.unchecked())
     try:
-        connection.request("GET", "/v1/authority")
-        answer = connection.getresponse()
-        return answer.read(_MOST_BYTES).decode(errors="replace"), answer.getheader("Date")
-    except (OSError, http.client.HTTPException) as error:
+        answer, body = server.request("GET", "/v1/authority", {}, most_bytes=_MOST_BYTES)
+    except OSError as error:
         raise unreachable(address, error) from error
-    finally:
-        connection.close()
+    return body.decode(errors="replace"), answer.getheader("Date")
 
 
 def _compare_clocks(address: str, date: str | None) -> None:
@@ -122,7 +112,7 @@ def _compare_clocks(address: str, date: str | None) -> None:
         raise CLOCKS_DIFFER.error(here=formatdate(usegmt=True), address=address, there=date)
 
 
-def unreachable(address: str, error: OSError | http.client.HTTPException) -> FarmError:
+def unreachable(address: str, error: OSError) -> FarmError:
     """Why a call to farm-web has failed: its certificate is not accepted, or its port does not answer."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return PEER_CERTIFICATE_REJECTED.error(address=address, port=PORT, cause=error.verify_message)

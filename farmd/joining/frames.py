@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
 
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED, TEST_FRAMES_FORBIDDEN
 from farmd.host.frames import neighbour
@@ -32,7 +33,6 @@ _ASKS, _ANSWERS = b"fjq1", b"fjr1"
 _SHORTEST, _LONGEST = 60, 2048
 _BROADCAST = b"\xff" * 6
 _TRIES, _TRY_S = 5, 0.2
-_SOL_PACKET, _ADD_MEMBERSHIP, _PROMISCUOUS = 263, 1, 1
 
 
 @contextlib.contextmanager
@@ -115,11 +115,10 @@ def _frame(to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes 
 def _wire(link: InterfaceFacts, kind: int) -> Iterator[socket.socket]:
     """Frames of one type on `link`, whoever they are for."""
     try:
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as wire:
+        with PacketSocket() as wire:
             wire.bind((link.name, kind))
             wire.settimeout(_TRY_S / 2)
-            request = struct.pack("=iHH8s", link.ifindex, _PROMISCUOUS, 0, b"")
-            wire.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, request)
+            wire.also_receive(link.ifindex)
             yield wire
     except PermissionError as error:
         raise TEST_FRAMES_FORBIDDEN.error(interface=link.name) from error

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.findings.catalogue.lab import LAB_NOT_REMOVED
 
 
@@ -17,6 +17,5 @@ def forget_mirrors(lab: Path) -> None:
     """
     for file in lab.glob("*/state/mirrors/*/mirror.toml"):
         command = [sys.executable, "-P", "-m", "farmd.mirror.datapath.removal", str(file.parent)]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise LAB_NOT_REMOVED.error(lab=lab.name, cause=done.stderr.strip())
+        if failure := programs.run(command).failure:
+            raise LAB_NOT_REMOVED.error(lab=lab.name, cause=failure)

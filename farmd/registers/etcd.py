@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from farmd.registers.store import ANSWER_S, StoredValue, no_answer
-from farmd.registers.web import NO_ANSWER, StoreClient
+from farmd.registers.web import StoreClient
 
 
 class _Rejected(ValueError):
@@ -57,7 +57,7 @@ class EtcdStore:
         for host in self._hosts:
             try:
                 return self._ask_logged_in(host, path, question)
-            except (*NO_ANSWER, ValueError, KeyError) as error:
+            except (OSError, ValueError, KeyError) as error:
                 last, self._token = error, ""
                 self._hosts = sorted(self._hosts, key=host.__eq__)
                 if path.endswith("txn"):

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from urllib.parse import quote, urlsplit
 
 from farmd.registers.store import StoredValue, no_answer
-from farmd.registers.web import NO_ANSWER, StoreAnswer, StoreClient
+from farmd.registers.web import StoreAnswer, StoreClient
 
 _CONFLICT, _CONDITION_FAILED = 409, 412
 """The store's answers if another server writes the object at this moment, or if the condition does not hold."""
@@ -66,7 +66,7 @@ class ObjectStore:
         while True:
             try:
                 answer = self._client.request(self._host, method, path, known, body)
-            except NO_ANSWER as error:
+            except OSError as error:
                 raise no_answer(self._place, error) from error
             if not (answer.status == 429 or _code(answer) == "SlowDown") or (pause_s := next(pauses_s, None)) is None:
                 return answer

@@ -3,20 +3,17 @@
 
 from __future__ import annotations
 
-import http.client
 import socket
 import ssl
 import threading
 from collections.abc import Mapping
 from concurrent import futures
-from contextlib import closing
 from dataclasses import dataclass
 
 from farmd.base.net import tls
+from farmd.base.net.blocking_http import HttpServer
 from farmd.registers.store import ANSWER_S
 
-NO_ANSWER = (OSError, http.client.HTTPException)
-"""What `StoreClient.request` raises."""
 _MOST_BYTES = 1 << 16
 _LOOK_UP_S = 0.2
 """How long a request waits for the name servers if it knows earlier addresses. glibc gives a silent one 5 s."""
@@ -76,6 +73,11 @@ _HOSTS: dict[str, HostAddresses] = {}
 """Shared by all stores of this process, so that a store that is opened anew knows the addresses, too."""
 
 
+def _connect(where: tuple[str, int], timeout_s: float) -> socket.socket:
+    host, port = where
+    return _HOSTS.setdefault(host, HostAddresses(host)).connect(port, timeout_s)
+
+
 class StoreClient:
     """Makes one connection for each request. Of `credentials` it uses the paths `ca`, `certificate` and `key`."""
 
@@ -86,27 +88,17 @@ class StoreClient:
     def request(
         self, host: str, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float = ANSWER_S
     ) -> StoreAnswer:
-        """Ask `HOST[:PORT]`. Raises one of NO_ANSWER."""
+        """Ask `HOST[:PORT]`. Raises OSError."""
         try:
-            with closing(self._connect(host, timeout_s)) as connection:
-                connection.request(method, path, body or None, dict(headers))
-                answer = connection.getresponse()
-                data = answer.read(_MOST_BYTES)
-                if answer.length:  # The connection has ended early, or this is no register.
-                    raise http.client.IncompleteRead(data, answer.length)
-                return StoreAnswer(answer.status, answer.getheader("ETag", ""), data)
-        except NO_ANSWER:
+            server = HttpServer(host, None, timeout_s, self._context() if self._is_encrypted else None, _connect)
+            answer, data = server.request(method, path, headers, body, _MOST_BYTES)
+            if answer.length:  # The connection has ended early, or this is no register.
+                raise OSError(f"{answer.length} bytes of its answer are missing")
+            return StoreAnswer(answer.status, answer.getheader("ETag", ""), data)
+        except OSError:
             if self._credentials.keys() & {"ca", "certificate"}:
                 self._tls = None  # The files may have been renewed.
             raise
-
-    def _connect(self, host: str, timeout_s: float) -> http.client.HTTPConnection:
-        context = self._context() if self._is_encrypted else None
-        connection = http.client.HTTPSConnection(host, context=context) if context else http.client.HTTPConnection(host)
-        sock = _HOSTS.setdefault(connection.host, HostAddresses(connection.host)).connect(connection.port, timeout_s)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.sock = context.wrap_socket(sock, server_hostname=connection.host) if context else sock
-        return connection
 
     def _context(self) -> ssl.SSLContext:
         if (context := self._tls) is None:

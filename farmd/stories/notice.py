@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import base64
-import http.client
 import json
 import re
 import smtplib
@@ -16,6 +15,7 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
+from farmd.base.net.blocking_http import HttpServer
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
@@ -44,7 +44,7 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
             continue
         try:
             _post(parts, farm, story)
-        except (OSError, ValueError, http.client.HTTPException, FarmError) as error:
+        except (OSError, ValueError, FarmError) as error:
             # The rest of a webhook's URL is a secret.
             yield WEBHOOK_FAILED.error(host=parts.netloc.rpartition("@")[2], cause=_reason(error))
 
@@ -100,21 +100,17 @@ def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
 
 
 def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
-    kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-    connection = kind(parts.hostname or "", parts.port, timeout=_PATIENCE_S)
+    server = HttpServer(
+        parts.hostname or "", parts.port, _PATIENCE_S, tls.public() if parts.scheme == "https" else None
+    )
     body, headers = webhook_body(parts.hostname or "", farm, story), {"Content-Type": "application/json"}
     if parts.username is not None:
         login = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
-    try:
-        path = parts.path + (f"?{parts.query}" if parts.query else "")
-        connection.request("POST", path or "/", json.dumps(body).encode(), headers)
-        answer = connection.getresponse()
-        answer.read()
-        if not 200 <= answer.status < 300:
-            raise http.client.HTTPException(f"status {answer.status}")
-    finally:
-        connection.close()
+    path = parts.path + (f"?{parts.query}" if parts.query else "")
+    answer, _ = server.request("POST", path or "/", headers, json.dumps(body).encode())
+    if not 200 <= answer.status < 300:
+        raise OSError(f"status {answer.status}")
 
 
 def _reason(error: Exception) -> str:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """HTTP requests for code in an event loop, where Python's `http.client` would block.
 
-Code that may block uses `http.client`. Only `farmd.client` writes its request by hand: loading asyncio or `http.client`
+Other code uses `blocking_http`. Only `farmd.client` writes its request by hand: loading asyncio or `http.client`
 would take `farmctl` longer than most commands do.
 """
 

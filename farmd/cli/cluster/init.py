@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from farmd.base import programs
 from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
@@ -423,17 +423,16 @@ def _missing_service(session: Session) -> str:
 def _stop_web() -> None:
     """Free farm-web's port, which `join` needs for its network test. farm-web may still run for a former cluster."""
     with suppress(FileNotFoundError):
-        subprocess.run(["systemctl", "stop", "farm-web"], capture_output=True, timeout=_UNITS_S, check=False)
+        programs.run(["systemctl", "stop", "farm-web"], _UNITS_S)
 
 
 def start_units() -> None:
     """Restart farmd (which starts the engine), farm-web and farm-drain. Raises FarmError."""
     # One command for all units: systemd then restarts all of them even if farmctl is interrupted.
     command = ["systemctl", "restart", "farmd", "farm-web", "farm-drain"]
-    with suppress(subprocess.TimeoutExpired):  # The server is busy; systemd goes on starting the units.
-        done = subprocess.run(command, capture_output=True, text=True, timeout=_UNITS_S, check=False)
-        if done.returncode:
-            raise UNITS_DO_NOT_START.error(said=done.stderr.strip())
+    with suppress(TimeoutError):  # The server is busy; systemd goes on starting the units.
+        if failure := programs.run(command, _UNITS_S).failure:
+            raise UNITS_DO_NOT_START.error(said=failure)
     note("farmd starts")
 
 

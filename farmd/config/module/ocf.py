@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
+from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.base.packages import install_advice
 from farmd.base.phrases import last_line, listed, suggestion
@@ -169,11 +169,9 @@ def _ask(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:
     usual = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "FARMD_PYTHON": sys.executable}
     names = {**usual, **module.environment, **agent_environment(module, agent)}
     try:
-        done = subprocess.run(
-            [path, "meta-data"], stdin=subprocess.DEVNULL, capture_output=True, timeout=META_DATA_S, env=names, cwd="/"
-        )
-    except subprocess.TimeoutExpired:
+        done = programs.run([path, "meta-data"], META_DATA_S, environment=names, folder=Path("/"))
+    except TimeoutError:
         raise ValueError(f"it takes longer than {META_DATA_S:g} s") from None
-    if done.returncode:
-        raise ValueError(last_line(done.stderr)[:200] or f"it ends with status {done.returncode}")
-    return parse_meta_data(done.stdout)
+    if done.status:
+        raise ValueError(last_line(done.errors.encode())[:200] or f"it ends with status {done.status}")
+    return parse_meta_data(done.output.encode())

@@ -7,12 +7,12 @@ import codecs
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
 from farmd.config.text_file import decode_anyhow, encoding_of
 from farmd.findings.catalogue import files as found
@@ -111,10 +111,10 @@ def _first_line(head: bytes) -> tuple[str, str]:
 def _syntax_error(shell: str, script: Path) -> str:
     """What `shell` says when it reads `script` without running it."""
     command = [shell, *_SHELLS[shell], "-n"]
-    with suppress(OSError, subprocess.TimeoutExpired), script.open("rb") as text:
-        done = subprocess.run(command, stdin=text, capture_output=True, timeout=5, env={"PATH": os.defpath})
-        if done.returncode:
-            return done.stderr.decode(errors="replace").partition("\n")[0].removeprefix(f"{shell}: ")[:200]
+    with suppress(OSError):
+        done = programs.run(command, 5, stdin=script.read_bytes(), environment={"PATH": os.defpath})
+        if done.status:
+            return done.errors.partition("\n")[0].removeprefix(f"{shell}: ")[:200]
     return ""
 
 

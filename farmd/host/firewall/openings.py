@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Protocol
 
+from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.findings.catalogue.host import FIREWALL_FAILED
 
@@ -123,21 +123,17 @@ def run(argv: Sequence[str]) -> str:
     """The output of a firewall's program, in English. Raises FarmError."""
     env = os.environ | {"LC_ALL": "C", "LANGUAGE": "C"}
     try:
-        done = subprocess.run(
-            argv, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=_WITHIN_S, env=env
-        )
-    except subprocess.TimeoutExpired:
-        raise FIREWALL_FAILED.error(program=argv[0], why=f"it does not answer within {_WITHIN_S} s") from None
+        done = programs.run(argv, _WITHIN_S, environment=env)
     except OSError as error:
         raise FIREWALL_FAILED.error(program=argv[0], why=reason(error)) from error
-    if done.returncode:
-        said = " ".join((done.stderr or done.stdout).split())
-        raise FIREWALL_FAILED.error(program=argv[0], why=said or f"exit status {done.returncode}")
-    return done.stdout
+    if done.status:
+        said = " ".join((done.errors or done.output).split())
+        raise FIREWALL_FAILED.error(program=argv[0], why=said or f"exit status {done.status}")
+    return done.output
 
 
 def succeeds(argv: Sequence[str]) -> bool:
     """Whether a program that answers by its exit status says yes."""
-    with suppress(OSError, subprocess.TimeoutExpired):
-        return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, timeout=_WITHIN_S).returncode == 0
+    with suppress(OSError):
+        return not programs.run(argv, _WITHIN_S).status
     return False

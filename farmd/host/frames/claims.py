@@ -11,6 +11,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.errors import KernelError, reason
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
 from farmd.host.frames import neighbour
@@ -123,7 +124,7 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
         for version, protocol in ((4, neighbour.ETH_P_ARP), (6, neighbour.ETH_P_IPV6)):
             asked = [vip for vip in vips if vip.version == version]
             if asked:
-                with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0) as wire:
+                with PacketSocket() as wire:
                     wire.bind((link.name, protocol))
                     _ask(wire, asked, link, source, found)
     except OSError as error:

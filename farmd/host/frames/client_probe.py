@@ -9,7 +9,6 @@ that its node removes behind the firewall (`farmd.host.vips.probe_rules`).
 from __future__ import annotations
 
 import asyncio
-import socket
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
@@ -17,6 +16,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.base.waiting import readable
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, Instruction, accept_if, attach
 from farmd.model.rules import PROTOCOL_NUMBER, ClientConnection, Protocol
@@ -112,7 +112,7 @@ async def ask(probes: Sequence[ClientProbe], interface: str, mac: bytes, within_
     version = probes[0].ends.vip.version
     there, found = (interface, _ETHERTYPE[version], 0, 0, mac), dict[ClientProbe, Outcome]()
     # Open only for this moment: the socket's filter runs for every packet of the interface.
-    wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
+    wire = PacketSocket(has_header=False)
 
     def read() -> None:
         with suppress(BlockingIOError):

@@ -14,6 +14,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.lack import is_lack
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.net.addresses import interface_of, places
@@ -41,7 +42,7 @@ async def reachable(
     """
     questions, answers, protocol = _questions(gateway, interface, source, shared_mac)
     try:
-        with socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0) as link:
+        with PacketSocket() as link:
             if source is not None and not interface_of(source):
                 return False
             link.bind((interface.name, protocol))

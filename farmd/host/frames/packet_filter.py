@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 
 from farmd.base.errors import reason
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.findings.catalogue.system import CANNOT_LISTEN_FOR_FRAMES
 
 LOAD_WORD, LOAD_HALF, LOAD_BYTE, JUMP, JUMP_IF_EQUAL, RETURN = 0x20, 0x28, 0x30, 0x05, 0x15, 0x06
@@ -36,7 +37,7 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
     """A socket with the frames of one EtherType that `interface` gets and `program` accepts. Raises KernelError."""
     with ExitStack() as undo:
         try:
-            ear = undo.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0))
+            ear = undo.enter_context(PacketSocket())
             attach(ear, program)
             ear.bind((interface, protocol))
         except OSError as error:

@@ -18,12 +18,12 @@ from __future__ import annotations
 
 import errno
 import socket
-import subprocess
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from farmd.base import programs
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.netlink import GONE, attempt, talk
@@ -103,7 +103,7 @@ def _reset(vip: str, first: str, last: str) -> None:
     """Reset this server's own connections to these ports; a client that waits for an answer would wait forever."""
     to = f"[{vip}]" if ":" in vip else vip
     ports = ["dport", ">=", f":{first}", "dport", "<=", f":{last}"]
-    subprocess.run(["ss", "-HKtn", "dst", to, *ports], capture_output=True, check=False)
+    programs.run(["ss", "-HKtn", "dst", to, *ports])
 
 
 def _is_ours(rule: _RoutingRule) -> bool:

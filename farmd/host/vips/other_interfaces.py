@@ -8,10 +8,10 @@ containers and tunnels still pass.
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Mapping, Set
 from typing import Any
 
+from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.config.farm.values import FarmConfig
 from farmd.host.net.addresses import places
@@ -57,9 +57,7 @@ def open_again() -> str:
 
 
 def _nft(text: str) -> str:
-    command = ["nft", "-f", "-"]
     try:
-        done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=_WITHIN_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
+        return programs.run(["nft", "-f", "-"], _WITHIN_S, stdin=text.encode()).failure
+    except OSError as error:
         return reason_and_file(error)
-    return " ".join(done.stderr.split()) if done.returncode else ""

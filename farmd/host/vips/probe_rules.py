@@ -14,6 +14,7 @@ import json
 from collections.abc import Collection
 
 from farmd.base.net import sysctl
+from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import NFT_FAILED, NFT_TIMED_OUT
 from farmd.host import command
 from farmd.host.frames.client_probe import DNS_PORT, PAYLOAD, SEQUENCE
@@ -60,7 +61,7 @@ class ProbeRules:
         return f"chain answers {{ type filter hook prerouting priority -400; {tcp}; {dns}; }}\n"
 
 
-async def _nft(text: str) -> command.CommandEnd:
+async def _nft(text: str) -> CommandEnd:
     try:
         return await command.run(["nft", "--json", text], "Install nftables", _WITHIN_S)
     except TimeoutError as error:

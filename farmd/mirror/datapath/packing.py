@@ -14,12 +14,11 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from farmd.base import libc
+from farmd.base import libc, programs
 from farmd.base.errors import FarmError, reason
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped, through_for_others
@@ -171,7 +170,7 @@ def _copy(source: Path, target: Path) -> None:
 
 def _run(*words: str) -> None:
     """Run a program. It is killed if this process dies, so that it cannot change files while the next run works."""
-    done = subprocess.run(["setpriv", "--pdeathsig", "KILL", *words], capture_output=True, text=True, errors="replace")
-    if done.returncode:
-        said = done.stderr.strip().partition("\n")[0]
+    done = programs.run(["setpriv", "--pdeathsig", "KILL", *words])
+    if done.status:
+        said = done.errors.strip().partition("\n")[0]
         raise IMAGE_TOOL_FAILED.error(program=words[0], cause=said)

@@ -8,20 +8,20 @@ monitor makes one request: the ids that it needs are kept in `HA_RSCTMP`.
 from __future__ import annotations
 
 import hashlib
-import http.client
 import json
 import os
 import re
 import sys
 import time
 from collections.abc import Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlsplit
 
 from farmd.base.net import tls
+from farmd.base.net.blocking_http import HttpServer
 from farmd.modules.ocf.launch import read_secret
 
 _ENDPOINT, _TOKEN_FILE = "https://api.hetzner.cloud/v1", "/etc/hcloud/token"
@@ -108,8 +108,8 @@ class _HetznerApi:
         while True:
             try:
                 status, limit, data = self._exchange(method, path, body)
-            except (OSError, http.client.HTTPException) as error:
-                cause = getattr(error, "strerror", None) or str(error)
+            except OSError as error:
+                cause = error.strerror or str(error)
                 failure = _AgentExit(_FAILED, f"{self._url.hostname} does not answer: {cause}")
             else:
                 if status // 100 == 2:
@@ -126,16 +126,13 @@ class _HetznerApi:
             pause_s = min(2 * pause_s, _MOST_PAUSE_S)
 
     def _exchange(self, method: str, path: str, body: object) -> tuple[int, str, bytes]:
-        host, port = str(self._url.hostname), self._url.port
         timeout_s = max(min(self._deadline_s - time.monotonic(), _REQUEST_S), 0.1)
-        line = http.client.HTTPConnection(host, port or 80, timeout_s)
-        if self._url.scheme == "https":
-            line = http.client.HTTPSConnection(host, port or 443, timeout=timeout_s, context=tls.public())
+        context = tls.public() if self._url.scheme == "https" else None
+        server = HttpServer(str(self._url.hostname), self._url.port or (443 if context else 80), timeout_s, context)
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json", "User-Agent": "farmd"}
-        with closing(line):
-            line.request(method, self._url.path.rstrip("/") + path, None if body is None else json.dumps(body), headers)
-            answer = line.getresponse()
-            return answer.status, answer.getheader("RateLimit-Limit", ""), answer.read(_MOST_BYTES)
+        payload = b"" if body is None else json.dumps(body).encode()
+        answer, data = server.request(method, self._url.path.rstrip("/") + path, headers, payload, _MOST_BYTES)
+        return answer.status, answer.getheader("RateLimit-Limit", ""), data
 
     def _refusal(self, status: int, data: bytes) -> _AgentExit:
         said = str(status)

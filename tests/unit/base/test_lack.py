@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import socket
 import subprocess
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -59,7 +58,7 @@ def test_a_full_disk_is_not_blamed_on_permissions(
 
 def test_a_gateway_that_cannot_be_asked_is_not_called_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask() -> None:
-        monkeypatch.setattr(socket, "socket", Mock(side_effect=LACK))
+        monkeypatch.setattr(gateway, "PacketSocket", Mock(side_effect=LACK))
         await gateway.reachable(ip_address("192.0.2.1"), InterfaceFacts("eth0", 2, bytes(6), "", "", 1500), 0.1)
 
     with pytest.raises(OSError, match="memory"):

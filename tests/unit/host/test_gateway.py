@@ -204,7 +204,7 @@ def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPat
         raise PermissionError
 
     async def ask() -> bool:
-        monkeypatch.setattr("socket.socket", refuse)  # only now: the event loop has sockets of its own
+        monkeypatch.setattr("farmd.base.net.packet_socket.PacketSocket.__init__", refuse)
         return await reachable(GW4, InterfaceFacts("eth0", 2, MAC, "", "", 1500), 0.1)
 
     with raises_kind(RAW_SOCKETS_FORBIDDEN):

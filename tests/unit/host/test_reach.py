@@ -128,7 +128,7 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
     def refuse(*_: object) -> None:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr("socket.socket", refuse)
+    monkeypatch.setattr("farmd.base.net.packet_socket.PacketSocket.__init__", refuse)
     with raises_kind(CANNOT_LISTEN_FOR_FRAMES, interface="eth0", cause="Too many open files"):
         packet_filter.hear("eth0", 0, [])
 

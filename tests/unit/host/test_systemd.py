@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import UNIT_FAILED
 from farmd.host import command, systemd
-from farmd.host.command import CommandEnd
 from tests.raising import raises_kind
 
 

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import http.client
 import socket
 import ssl
 import time
@@ -142,22 +141,8 @@ def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_n
 
 @pytest.mark.parametrize("off_s", [-90_000, 4000])
 def test_differing_clocks_are_reported_before_a_certificate_fails(monkeypatch: pytest.MonkeyPatch, off_s: int) -> None:
-    class OtherServer:
-        """Answers as farm-web does, by its own clock."""
-
-        def __init__(self, *_: object, **__: object) -> None: ...
-        def request(self, *_: object) -> None: ...
-        def close(self) -> None: ...
-        def getresponse(self) -> OtherServer:
-            return self
-
-        def read(self, _: int) -> bytes:
-            return b"authority"
-
-        def getheader(self, _: str) -> str:
-            return formatdate(time.time() + off_s, usegmt=True)
-
-    monkeypatch.setattr(http.client, "HTTPSConnection", OtherServer)
+    date = formatdate(time.time() + off_s, usegmt=True)
+    monkeypatch.setattr(caller, "ask_authority", lambda *_: ("authority", date))
     with raises_kind(CLOCKS_DIFFER, address="192.0.2.11"):
         caller.authority_of("192.0.2.11", JoinToken.new("authority"))
 

@@ -23,6 +23,7 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, Self
 
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.host.frames import neighbour
 from farmd.host.net.link_ioctl import mac_of
@@ -145,7 +146,7 @@ class Announcer:
 
 def open_wire() -> socket.socket:
     """A socket that sends whole frames and receives none."""
-    return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+    return PacketSocket()
 
 
 def own_macs(places: Whereabouts) -> dict[str, bytes]:

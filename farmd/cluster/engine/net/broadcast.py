@@ -15,6 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.findings.catalogue.engine import FRAMES_DIVERTED
 from farmd.findings.finding import Finding
@@ -80,7 +81,7 @@ class BroadcastFrames:
         """Send from one of this host's addresses and ports to another host's."""
         with suppress(OSError):  # Broadcast is only the second way: the ordinary frame may still arrive.
             if self._wire is None:
-                self._wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
+                self._wire = PacketSocket(has_header=False)
             own, other = ip_address(source[0]), ip_address(to[0])
             where = (local_interface(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
             self._wire.sendto(packet(own, other, udp(own, other, source[1], to[1], datagram)), where)

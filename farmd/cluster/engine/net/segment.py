@@ -15,6 +15,7 @@ from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 
 from farmd.base.clock import boot_ns
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, attach
 from farmd.host.net.routes import local_interface
@@ -42,9 +43,7 @@ class SegmentFrames:
         self._is_on = is_on
         if is_on and self.wire is None:
             with suppress(OSError):
-                self.wire = socket.socket(
-                    socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_FARM)
-                )
+                self.wire = PacketSocket(ETH_P_FARM, has_header=False)
                 attach(self.wire, list(accept_if([(LOAD_WORD, 0, int.from_bytes(_TAG))])))
 
     def note_udp(self) -> None:

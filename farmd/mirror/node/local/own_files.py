@@ -15,13 +15,13 @@ import hashlib
 import json
 import os
 import stat
-import subprocess
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder, private_folder
@@ -184,8 +184,6 @@ def _copy(source: Path, names: list[str], target: Path) -> None:
     with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY)) as fd:
         for first in range(0, len(names), _NAMES_AT_ONCE):
             some = names[first : first + _NAMES_AT_ONCE]
-            done = subprocess.run([*command, "--", *some], cwd=source, capture_output=True, text=True, errors="replace")
-            if done.returncode:
-                raise OSError(done.stderr.partition("\n")[0] or f"cp ended with {done.returncode}")
+            programs.run([*command, "--", *some], folder=source).checked()
         give_owner_and_mode(fd, source.stat())
         sync_file_system(fd)

@@ -22,13 +22,13 @@ import itertools
 import os
 import socket
 import stat
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files import btrfs
 from farmd.base.files.durable import replace_file, sync_folder
@@ -337,9 +337,7 @@ def share_tree(source: Path, place: Path, *, or_copy: bool = False) -> None:
         if btrfs.has(fd):
             _prepare_files(source, place)
         command = ["cp", "-a", "--reflink=auto" if or_copy else "--reflink=always", f"{source}/.", f"{place}/"]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, errors="replace")
-        if done.returncode:
-            raise OSError(done.stderr.partition("\n")[0] or f"cp ended with {done.returncode}")
+        programs.run(command).checked()
         sync_file_system(fd)
 
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import subprocess
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.base.net.rpc_format import Message
 from farmd.base.service_manager import notify_systemd
 from farmd.mirror.protocol.commands import MirrorEventType
@@ -37,7 +37,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
     before: dict[str, bool] = {}
     logged: set[str] = set()
     # Without systemd there is nothing to wait for. If it does not answer, resigning now is better than being killed.
-    with suppress(OSError, subprocess.SubprocessError):
+    with suppress(OSError):
         while serves() and "shutdown.target" in (jobs := await asyncio.to_thread(_jobs)):
             notify_systemd(f"EXTEND_TIMEOUT_USEC={_STOP_S * 1_000_000}")
             running = {unit for unit, runs in jobs.items() if runs and not unit.startswith("farm-mirror@")}
@@ -53,7 +53,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
 
 def server_stays_up() -> bool:
     """Whether systemd says that this is not a shutdown; False if there is no systemd, or it does not answer."""
-    with suppress(OSError, subprocess.SubprocessError):
+    with suppress(OSError):
         return "shutdown.target" not in _jobs()
     return False
 
@@ -61,7 +61,7 @@ def server_stays_up() -> bool:
 def _jobs() -> dict[str, bool]:
     """The units that systemd has a job for. True: the job runs. False: the job waits for another job."""
     command = ["systemctl", "list-jobs", "--full", "--no-legend"]
-    listed = subprocess.check_output(command, stderr=subprocess.DEVNULL, text=True, timeout=_ANSWER_S)
+    listed = programs.run(command, _ANSWER_S).checked()
     return {row[1]: row[-1] == "running" for row in map(str.split, listed.splitlines()) if row[1:]}
 
 

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from farmd.base import programs
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig
 from farmd.mirror.datapath import covers
 from farmd.mirror.node import __main__ as program
@@ -39,7 +39,7 @@ def _agent(tmp_path: Path, *, has_module: bool = False, serves: bool = True) -> 
     [
         ({}, [SLOW, SLOW, BETWEEN, NEXT, LAST, LAST]),
         ({}, ["4 farm-mirror@m.service stop running\n6 slow.service stop running\n"]),
-        ({}, [SLOW, subprocess.TimeoutExpired("systemctl", 1)]),
+        ({}, [SLOW, TimeoutError()]),
         ({"has_module": True}, []),
         ({"serves": False}, []),
     ],
@@ -49,7 +49,7 @@ def test_only_a_primary_without_a_module_waits_for_other_services(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: dict[str, bool], answers: list[object]
 ) -> None:
     agent, systemctl, told = _agent(tmp_path, **kind), MagicMock(side_effect=answers), MagicMock()
-    monkeypatch.setattr(subprocess, "check_output", systemctl)
+    monkeypatch.setattr(programs, "run", lambda *_: programs.CommandEnd(0, systemctl(), ""))
     monkeypatch.setattr(shutdown, "notify_systemd", told)
     monkeypatch.setattr(shutdown, "_POLL_S", 0)
 

@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes one HTTP request, for code that may block."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class HttpServer:
+    """Whom to ask. `host` may end in a port. Without `tls` nothing is encrypted."""
+
+    host: str
+    port: int | None
+    timeout_s: float
+    tls: ssl.SSLContext | None = None
+    connect: Callable[[tuple[str, int], float], socket.socket] = socket.create_connection
+
+    def request(
+        self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", most_bytes: int | None = None
+    ) -> tuple[http.client.HTTPResponse, bytes]:
+        """Return the answer and its body, cut at `most_bytes`. Raises OSError, also for an answer that is not HTTP."""
+        try:
+            with closing(self._open()) as line:
+                line.request(method, target, body or None, dict(headers))
+                with line.getresponse() as answer:
+                    return answer, answer.read(most_bytes)
+        except http.client.HTTPException as error:
+            raise OSError(str(error) or type(error).__name__) from error
+
+    def _open(self) -> http.client.HTTPConnection:
+        where = (self.host, self.port)
+        line = http.client.HTTPSConnection(*where, context=self.tls) if self.tls else http.client.HTTPConnection(*where)
+        sock = self.connect((line.host, line.port), self.timeout_s)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        line.sock = self.tls.wrap_socket(sock, server_hostname=line.host) if self.tls else sock
+        return line
