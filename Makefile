@@ -4,7 +4,7 @@
 # The system's own interpreter by default: wheels and C modules are then built for what servers run.
 PYTHON ?= /usr/bin/python3
 BIN := .venv/bin
-C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*.[ch] tests/*/*.[ch] tests/*/support/*.c tests/native/shim/*/*.h)
+C_FILES := $(wildcard ebpf/*.[ch] cext/*.[ch] cext/*/*.[ch] bench/*/*.[ch] tests/*/*.[ch] tests/*/support/*.c tests/native/shim/*/*.h)
 # Tests start farmd thousands of times. Without bytecode on disk, each start compiles it.
 unexport PYTHONDONTWRITEBYTECODE
 

@@ -30,7 +30,7 @@ FATES = (
     ("second", "longer"),
     ("refused", "refused or lost"),
 )
-"""Colours of clients, and how long they waited to be connected (the bounds of `bench.notice`)."""
+"""Colours of clients, and how long they waited to be connected (the bounds of `bench.failover.notice`)."""
 BASES = "Refused: above XDP_DROP. Let through: above a node that decides nothing. Shorter is better."
 STYLE = """
   .page { fill: #ffffff; stroke: #d1d9e0; }
@@ -57,7 +57,7 @@ STYLE = """
 
 
 def draw_peers(result: Mapping[str, Any]) -> str:
-    """The picture of what `bench.peers` wrote."""
+    """The picture of what `bench.packets.peers` wrote."""
     packets: Mapping[str, Mapping[str, Mapping[str, float]]] = result["packets"]
     longest = max(node["cost_ns"] for nodes in packets.values() for node in nodes.values())
     lines = [_text(MARGIN, 28, TITLE, "title"), _text(MARGIN, 50, BASES, "note")]
@@ -74,7 +74,7 @@ def draw_peers(result: Mapping[str, Any]) -> str:
 
 
 def draw_notice(result: Mapping[str, Any]) -> str:
-    """The picture of what `bench.notice` wrote: for each fault and system a bar of all clients, by their wait."""
+    """The picture for `bench.failover.notice`: for each fault and system a bar of all clients, by their wait."""
     systems: Mapping[str, Mapping[str, Mapping[str, Any]]] = result["systems"]
     title = f"What the new clients of the next {result['watch_s']} seconds live through"
     lines = [_text(MARGIN, 28, title, "title")]

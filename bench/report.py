@@ -65,7 +65,8 @@ def publish(name: str, data: Mapping[str, Any]) -> Path:
     """Write `results/<name>.json` with the figures, the machine and the command; returns where."""
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{name}.json"
-    command = shlex.join(["python", "-m", f"bench.{Path(sys.argv[0]).stem}", *sys.argv[1:]])
+    script = Path(sys.argv[0])
+    command = shlex.join(["python", "-m", f"bench.{script.parent.name}.{script.stem}", *sys.argv[1:]])
     path.write_text(json.dumps({"bench": name, "command": command, "host": host_facts(), **data}, indent=2) + "\n")
     return path
 

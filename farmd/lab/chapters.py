@@ -25,7 +25,7 @@ from farmd.model.buckets import BUCKETS
 CONNECTIONS = 200
 PROBES_PER_SECOND = 800
 TAKEOVER_BOUND_MS = 1000
-"""What the demo promises; `bench/takeover.py` measures the distribution."""
+"""What the demo promises; `bench/failover/takeover.py` measures the distribution."""
 _FLOWS_PER_ADDRESS = 2
 _WATCH_S = 1.5
 """How long we go on watching after a change, so that what it broke has time to show."""

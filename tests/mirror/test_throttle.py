@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A resync beside an application that writes. `bench.mirror_throttle` measures what the application gains."""
+"""A resync beside an application that writes. `bench.mirror.throttle` measures what the application gains."""
 
 from __future__ import annotations
 
 import pytest
 
-from bench.mirror_throttle import SLOWDOWN, beside_failback, beside_verify
+from bench.mirror.throttle import SLOWDOWN, beside_failback, beside_verify
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(600)]
 

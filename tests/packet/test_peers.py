@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench import peers
+from bench.packets import peers
 
 pytestmark = pytest.mark.root
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from bench.simulate import caught_in_heirs
+from bench.models.farm import caught_in_heirs
 from tests.sim.calm import formed, status, told, wait
 from tests.sim.heirs import Mutant, mutated, ride
 from tests.sim.world import MS, Farm
@@ -22,7 +22,7 @@ def test_no_bucket_is_served_twice_and_every_farm_heals() -> None:
 def test_the_mutant_is_caught(mutant: Mutant) -> None:
     seed = {Mutant.NO_PROMISES: 0, Mutant.EARLY_COPY: 3}[mutant]
     with mutated(mutant):
-        assert caught_in_heirs(seed, mutant), f"seed {seed} no longer exposes it: run bench.simulate --mutants"
+        assert caught_in_heirs(seed, mutant), f"seed {seed} no longer exposes it: run bench.models.farm --mutants"
     assert caught_in_heirs(seed, mutant) is None, "the protocol as it is survives the same seed"
 
 

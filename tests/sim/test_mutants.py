@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every safeguard removed is noticed. The seeds are those that `python -m bench.simulate --mutants` found first."""
+"""Every safeguard removed is noticed. The seeds are those that `python -m bench.models.farm --mutants` found first."""
 
 from __future__ import annotations
 
 import pytest
 
-from bench.simulate import caught
+from bench.models.farm import caught
 from tests.sim.mutants import Mutant, mutated
 
 CATCHING_SEEDS = {
@@ -26,5 +26,5 @@ CATCHING_SEEDS = {
 def test_the_mutant_is_caught(mutant: Mutant) -> None:
     seed = CATCHING_SEEDS[mutant]
     with mutated(mutant):
-        assert caught(seed, mutant), f"seed {seed} no longer exposes it: run bench.simulate --mutants"
+        assert caught(seed, mutant), f"seed {seed} no longer exposes it: run bench.models.farm --mutants"
     assert caught(seed, mutant) is None, "the protocol as it is survives the same seed"

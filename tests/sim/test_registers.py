@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Registers on the voters' disks behave as if there were one. `python -m bench.register_model` is the long form."""
+"""Registers on the voters' disks behave as if there were one. `python -m bench.models.registers` is the long form."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CATCHING_SEEDS = {
     RegisterMutant.NEW_DISK_COUNTS: 52,
     RegisterMutant.UNKNOWN_IS_NO: 11,
 }
-"""Found by `python -m bench.register_model --mutants`."""
+"""Found by `python -m bench.models.registers --mutants`."""
 
 
 def test_every_history_is_linearizable_and_things_happen() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fault storms in short: no bucket at two nodes, and every farm heals. `python -m bench.simulate` is the long form."""
+"""Fault storms in short: no bucket at two nodes, and every farm heals. `bench.models.farm` is the long form."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The joint simulator's short form. `python -m bench.simulate_joint` is the long one."""
+"""The joint simulator's short form. `python -m bench.models.joint` is the long one."""
 
 from __future__ import annotations
 

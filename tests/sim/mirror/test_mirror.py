@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Some histories of the model, for every test run. `python -m bench.mirror_model --mutants` plays many more."""
+"""Some histories of the model, for every test run. `python -m bench.models.mirror --mutants` plays many more."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import copy
 
 import pytest
 
-from bench.mirror_model import caught
+from bench.models.mirror import caught
 from farmd.mirror.activitylog.activitylog import EXTENT_TRANSITIONS
 from farmd.mirror.datapath.filesystem import MOUNT_TRANSITIONS, MountState
 from farmd.mirror.protocol.acks import AckGate
@@ -125,7 +125,7 @@ CATCHING_SEEDS = {
 def test_the_mutant_or_the_fault_of_the_model_is_caught(mutant: Mutant | ModelFault) -> None:
     seed = CATCHING_SEEDS[mutant]
     with mutated(mutant):
-        assert caught(seed), f"seed {seed} no longer exposes it: run bench.mirror_model --mutants"
+        assert caught(seed), f"seed {seed} no longer exposes it: run bench.models.mirror --mutants"
     assert caught(seed) is None, "the mirror as it is survives the same seed"
 
 

@@ -14,12 +14,13 @@ import pytest
 from scapy.layers.inet import IP, TCP
 from scapy.layers.l2 import Ether
 
-from bench import notice, picture
-from bench.checksum import hash_speed
-from bench.clusterlab import RECIPES, rules
-from bench.jhash import jhash, node_of
-from bench.live import CLIENTS, SOURCE, fixed_sums, packed
-from bench.peers import LOADS, Series
+from bench import picture
+from bench.failover import notice
+from bench.failover.clusterlab import RECIPES, rules
+from bench.files.checksum import hash_speed
+from bench.packets.jhash import jhash, node_of
+from bench.packets.live import CLIENTS, SOURCE, fixed_sums, packed
+from bench.packets.peers import LOADS, Series
 from bench.report import RESULTS
 from farmd.lab.newcomers import Fate, Newcomer
 

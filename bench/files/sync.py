@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl sync` beside rsync and csync2: the same changes from one node to two others, turn by turn in one run.
+
+    sudo .venv/bin/python -m bench.files.sync [--files 100000] [--big-mb 1024] [--rounds 3] [--folder DIR]
+
+It needs 20 GB of disk. The three nodes are namespaces on the cores and the disk of one machine. Each time is of the
+whole command. rsync pushes to two daemons at once, and csync2 to its own; neither encrypts or waits for the disk.
+`disk_s` is one plain `cp -a` of the data with a `sync`: farmd makes five such copies, in three stores and two stages.
+csync2 is stopped when it has taken longer than rsync, and at least 5 s; its figure is then null.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import re
+import secrets
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from bench.report import publish, table
+from farmd.client import Client
+from farmd.lab import netns
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.lab.plan import LabPlan
+from farmd.operations.clients import Clients
+from farmd.operations.progress import run
+from farmd.operations.sync import sync
+
+NODES = ("node1", "node2", "node3")
+PER_FOLDER = 100
+BLOCK = 65536
+_QUIET_S = 2.5
+"""After so long the agents have cleared up, so that no turn pays for the one before."""
+
+
+class SyncBench:
+    """A farm with one shared path for each case. All three programs read node1's directory."""
+
+    def __init__(self, lab: Lab, folder: Path, cases: Sequence[str]) -> None:
+        self.lab, self.folder = lab, folder
+        self.addresses = [str(lab.plan.host(node).addresses[0].ip) for node in NODES]
+        for node in NODES:  # The lab's own folders are in memory.
+            for name, link in (("state", "state/sync"), *((case, case) for case in cases)):
+                (folder / node / name).mkdir(parents=True)
+                (self.home(node) / link).symlink_to(folder / node / name)
+        tables = "".join(f'\n[[shared]]\npath = "{case}"\n' for case in cases)
+        text = (self.home("node1") / "farm.toml").read_text() + tables
+        Client(lab.api("node1").path, 60).change_configuration(farm_toml=text)
+        Farm(lab).wait("each has an agent", lambda: all(lab.api(n).sync().data["paths"] for n in NODES), seconds=60)
+        self._start_peers(cases)
+
+    def home(self, node: str) -> Path:
+        """Where its farm.toml is."""
+        return self.lab.plan.home(self.lab.plan.host(node))
+
+    def _start_peers(self, cases: Sequence[str]) -> None:
+        (key := self.folder / "key").write_text(secrets.token_hex(32))
+        (self.folder / "csync2.cfg").write_text("nossl * *;\n")
+        for case in cases:
+            places = [self.folder / NODES[0] / case, *(self.folder / node / "csync2" / case for node in NODES[1:])]
+            prefixes = " ".join(f"on {host}: {place};" for host, place in zip(self.addresses, places, strict=True))
+            group = f"group all {{ host {' '.join(self.addresses)}; key {key}; include %site%; auto first; }}"
+            (self.folder / f"csync2_{case}.cfg").write_text(f"nossl * *;\n{group}\nprefix site {{ {prefixes} }}\n")
+        for node in NODES[1:]:
+            for name in (f"{program}/{case}" for program in ("rsync", "csync2") for case in cases):
+                (self.folder / node / name).mkdir(parents=True)
+            settings = self.folder / node / "rsyncd.conf"
+            settings.write_text(f"[all]\npath = {self.folder / node / 'rsync'}\nread only = no\nuid = 0\ngid = 0\n")
+            rsync = ["rsync", "--daemon", "--no-detach", f"--config={settings}"]
+            for argv in (rsync, self.csync2_words(node, "-ii")):
+                netns.start_detached(self.lab.plan.host(node).namespace, argv, log=self.folder / node / "peers.log")
+
+    def csync2_words(self, node: str, *words: str) -> list[str]:
+        """A command line of csync2 for a node."""
+        own = ["-N", self.addresses[NODES.index(node)], "-D", str(self.folder / node)]
+        return ["env", f"CSYNC2_SYSTEM_DIR={self.folder}", "csync2", *own, *words]
+
+    def timed(self, *commands: list[str], most_s: float | None = None) -> float | None:
+        """Run these on node1 at once. None if they were stopped."""
+        self.settle()
+        since = time.monotonic()
+        running = [subprocess.Popen(self.lab.command("node1", one), stdout=subprocess.DEVNULL) for one in commands]
+        try:
+            for process in running:
+                if process.wait(most_s):
+                    raise subprocess.CalledProcessError(process.returncode, process.args)
+        except subprocess.TimeoutExpired:
+            return None
+        finally:
+            for process in running:
+                process.kill()
+                process.wait()
+        return time.monotonic() - since
+
+    def settle(self) -> None:
+        """Let the disk finish."""
+        subprocess.run(["sync", "--file-system", self.folder], check=True)
+
+    def turn(self, case: str, changed: str) -> dict[str, float | None]:
+        """Each program takes node1's files to the other two nodes. `changed` must then be there."""
+        source = self.folder / "node1" / case
+        socket = str(self.lab.api("node1").path)
+        took = {"farmd_s": self.timed([sys.executable, "-m", "farmd.cli", "--socket", socket, "sync", case])}
+        time.sleep(_QUIET_S)
+        for node in NODES:  # It waits for the agent's lock.
+            run(sync(Clients(self.lab.api(node).path), "compare", [case]))
+        pushes = (["rsync", "-a", "--delete", f"{source}/", f"rsync://{one}/all/{case}/"] for one in self.addresses[1:])
+        took["rsync_s"] = self.timed(*pushes)
+        most_s = max(5.0, took["rsync_s"] or 0)
+        words = self.csync2_words("node1", "-C", case, "-x")
+        took["csync2_s"] = self.timed(words, most_s=most_s)
+        for program in ("", "rsync", *(["csync2"] if took["csync2_s"] else [])):
+            for node in NODES[1:]:
+                subprocess.run(["cmp", source / changed, self.folder / node / program / case / changed], check=True)
+        return took
+
+    def level_csync2(self, case: str, changed: str) -> None:
+        """Tell csync2 that all nodes are equal, as its manual does for large trees. The others need `changed` only."""
+        source = self.folder / "node1" / case
+        for database in self.folder.glob(f"*/*_{case}.db3*"):
+            database.unlink()
+        self.timed(self.csync2_words("node1", "-C", case, "-cIr", "/"))
+        for node in NODES[1:]:
+            copy = self.folder / node / "csync2" / case / changed
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(source / changed, copy)
+            subprocess.run(self.lab.command(node, self.csync2_words(node, "-C", case, "-cIr", "/")), check=True)
+
+    def disk_s(self, case: str) -> float:
+        """One durable copy of the case's files."""
+        script = 'cp -a "$1" "$2" && sync --file-system "$2"'
+        source, copy = self.folder / "node1" / case, self.folder / f"copy-{case}"
+        return round(self.timed(["sh", "-c", script, "copy", str(source), str(copy)]) or 0, 2)
+
+    def peak_mb(self) -> int:
+        """The most memory that any sync agent has had so far."""
+        peaks = [0]
+        for node in NODES:
+            for process in netns.processes(self.lab.plan.host(node).namespace):
+                with suppress(OSError):
+                    if b"farmd.sync.agent" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+                        peaks += map(
+                            int, re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{process.pid}/status").read_text())
+                        )
+        return max(peaks) >> 10
+
+
+def medians(turns: Sequence[dict[str, float | None]]) -> dict[str, Any]:
+    """Of each program, and farmd's time as a share of the faster peer's."""
+    found: dict[str, Any] = {}
+    for key in turns[0]:
+        times = [seconds for turn in turns if (seconds := turn[key]) is not None]
+        found[key] = round(statistics.median(times), 2) if len(times) == len(turns) else None
+    fastest = min(seconds for seconds in (found["rsync_s"], found["csync2_s"]) if seconds)
+    print(found, flush=True)
+    return found | {"of_faster_peer": round(found["farmd_s"] / fastest, 2)}
+
+
+def rounds_of(bench: SyncBench, case: str, name: str, change: Callable[[Path], object], count: int) -> dict[str, Any]:
+    """Change one file `count` times."""
+    bench.level_csync2(case, name)
+    turns = []
+    for _ in range(count):
+        time.sleep(1)  # csync2 and rsync look at whole seconds.
+        change(bench.folder / "node1" / case / name)
+        turns.append(bench.turn(case, name))
+    return medians(turns)
+
+
+def many_files(bench: SyncBench, case: str, count: int, rounds: int) -> dict[str, Any]:
+    """The first copy of `count` files of 2 KiB, then a change of one."""
+    root, data = bench.folder / "node1" / case, random.Random(1)
+    for number in range(count):
+        folder = root / f"{number // PER_FOLDER // PER_FOLDER}/{number // PER_FOLDER % PER_FOLDER}"
+        if not number % PER_FOLDER:
+            folder.mkdir(parents=True)
+        (folder / str(number % PER_FOLDER)).write_bytes(data.randbytes(2048))
+    first = medians([bench.turn(case, "0/0/0")]) | {"disk_s": bench.disk_s(case)}
+    one = rounds_of(bench, case, "0/0/0", lambda file: file.write_bytes(data.randbytes(2048)), rounds)
+    return {"files": count, "first": first, "one": one, "peak_mb": bench.peak_mb()}
+
+
+def big_file(bench: SyncBench, size_mb: int, rounds: int) -> dict[str, Any]:
+    """The first copy of one large file, then changes of 1 % of its blocks."""
+    data, blocks = random.Random(2), (size_mb << 20) // BLOCK
+    with (bench.folder / "node1/big/file").open("wb") as file:
+        for _ in range(size_mb):
+            file.write(os.urandom(1 << 20))
+
+    def change(path: Path) -> None:
+        with path.open("r+b") as file:
+            for block in data.sample(range(blocks), blocks // 100):
+                os.pwrite(file.fileno(), data.randbytes(BLOCK), block * BLOCK)
+
+    first = medians([bench.turn("big", "file")]) | {"disk_s": bench.disk_s("big")}
+    return {"size_mb": size_mb, "first": first, "part": rounds_of(bench, "big", "file", change, rounds)}
+
+
+def main() -> None:
+    """Measure, print and publish."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--files", type=int, default=100_000)
+    parser.add_argument("--big-mb", type=int, default=1024)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
+    given = parser.parse_args()
+    netns.require_tools({"rsync": "rsync", "csync2": "csync2"})
+    lab = Lab(LabPlan(name=f"sy{os.getpid() % 10**5}", clients=1, console=True))
+    with tempfile.TemporaryDirectory(dir=given.folder, prefix="farmd-bench-") as folder:
+        try:
+            lab.up()
+            Farm(lab).wait_serving(NODES, seconds=60)
+            bench = SyncBench(lab, Path(folder), ("few", "many", "big"))
+            few = many_files(bench, "few", given.files // 10, given.rounds)
+            many = many_files(bench, "many", given.files, given.rounds)
+            big = big_file(bench, given.big_mb, given.rounds)
+        finally:
+            lab.down()
+        publish("sync", {"few": few, "many": many, "big": big})
+    cases = {f"{one['files']:,} files, {key}": one[key] for one in (few, many) for key in ("first", "one")}
+    cases |= {f"{given.big_mb} MiB, {key}": big[key] for key in ("first", "part")}
+    keys = ("farmd_s", "rsync_s", "csync2_s", "of_faster_peer", "disk_s")
+    print(table(("case", *keys), [(name, *(one.get(key) or "" for key in keys)) for name, one in cases.items()]))
+    print(f"peak memory of an agent: {few['peak_mb']} MB, then {many['peak_mb']} MB")
+
+
+if __name__ == "__main__":
+    main()

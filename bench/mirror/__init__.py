@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a mirror costs its application, and how fast it recovers."""

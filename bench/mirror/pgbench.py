@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""PostgreSQL under pgbench for `bench.mirror.write`: alone, or with its own synchronous standby."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.files.checksum import warm
+from tests.mirror.support.certificates import make_credentials
+from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
+
+ADDRESS = "127.54.32.1"
+"""Where a standby finds its primary. A PostgreSQL of this machine's own may have 127.0.0.1."""
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """How many branches pgbench's bank has (15 MB each), and how many of its pages PostgreSQL keeps in memory."""
+
+    scale: int
+    shared_buffers: str
+
+
+def _own_folder(folder: Path) -> Path:
+    folder.mkdir(mode=0o700)
+    shutil.chown(folder, "postgres", "postgres")
+    return folder
+
+
+class Database:
+    """A PostgreSQL cluster with pgbench's tables, in `folder`/data."""
+
+    def __init__(self, folder: Path, sockets: Path, load: Load) -> None:
+        self._data, self._sockets, self._load = folder / "data", _own_folder(sockets), load
+        self._standby: Path | None = None
+
+    def make(self) -> None:
+        """Fill an empty folder."""
+        initdb = postgres_programs() / "initdb"
+        as_postgres(initdb, "-D", _own_folder(self._data), "-A", "trust", "--no-instructions", "--no-sync")
+        with self._running():
+            self._call("pgbench", "-i", "-q", "-s", str(self._load.scale))
+
+    def add_standby(self, folder: Path, *, tls: bool) -> None:
+        """Stream to a standby in `folder` over TCP. A commit waits until the standby has it on disk."""
+        self._standby = _own_folder(folder)
+        shutil.copytree(self._data, folder / "data")
+        (folder / "data/standby.signal").touch()
+        mode = "require" if tls else "disable"
+        source = f"host={ADDRESS} sslmode={mode} sslcert={folder}/none"  # The default is in root's closed home.
+        (folder / "data/postgresql.auto.conf").write_text(f"primary_conninfo = '{source}'\n")
+        keys, _ = make_credentials(folder / "keys")
+        (self._data / "postgresql.auto.conf").write_text(
+            f"synchronous_standby_names = '*'\nssl = on\nwal_keep_size = 256MB\n"
+            f"ssl_cert_file = '{keys['certificate']}'\nssl_key_file = '{keys['key']}'\n"
+        )
+        for path in folder.rglob("*"):
+            shutil.chown(path, "postgres", "postgres")
+
+    def run(self, seconds: int, clients: tuple[int, ...], into: dict[str, list[float]]) -> None:
+        """TPC-B with fsync on, from a warm page cache: a mount has its own, and some hosts reclaim idle pages."""
+        warm(*filter(Path.is_file, (self._data / "base").rglob("*")))
+        with self._running():
+            for count in clients:
+                said = self._call("pgbench", "-c", str(count), "-j", "1", "-T", str(seconds), "-n")
+                tps = next(line for line in said.splitlines() if line.startswith("tps")).split()[2]
+                into[f"pgbench {count} tps"].append(float(tps))
+
+    @contextmanager
+    def _running(self) -> Iterator[None]:
+        buffers, standby = self._load.shared_buffers, self._standby
+        with postgres(self._data, self._sockets, buffers, ADDRESS if standby else ""):
+            if standby is None:
+                yield
+                return
+            with postgres(standby / "data", standby, buffers):
+                # This commit returns when the standby has caught up.
+                self._call("psql", "-c", "update pgbench_branches set bbalance = bbalance")
+                yield
+
+    def _call(self, program: str, *options: str) -> str:
+        return as_postgres(postgres_programs() / program, "-h", self._sockets, *options, "postgres", timeout_s=40)
