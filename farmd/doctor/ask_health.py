@@ -6,7 +6,7 @@ from __future__ import annotations
 import errno
 from ipaddress import ip_address
 
-from farmd.base.net.blocking_http import HttpServer
+from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.config.farm.values import Listen
 from farmd.doctor.facts import HealthFacts
 from farmd.model.rules import at_port
@@ -21,7 +21,7 @@ def ask(place: Listen) -> HealthFacts:
     address = loopback if place.address.is_unspecified else place.address
     url = f"http://{at_port(address, place.port)}/health"
     try:
-        answer, body = HttpServer(str(address), place.port, _TIMEOUT_S).request("GET", "/health", {}, b"", _LONGEST)
+        answer, body = HttpEndpoint(str(address), place.port, _TIMEOUT_S).request("GET", "/health", {}, b"", _LONGEST)
     except TimeoutError:
         return HealthFacts(url, None, "", errno.ETIMEDOUT)
     except OSError as error:

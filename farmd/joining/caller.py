@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
-from farmd.base.net.blocking_http import HttpServer
+from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.config.farm.values import API_PORT
@@ -69,7 +69,7 @@ class RemoteServer(Client):
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        answer, body = HttpServer(self._address, PORT, within_s, self._tls).request(method, target, headers, payload)
+        answer, body = HttpEndpoint(self._address, PORT, within_s, self._tls).request(method, target, headers, payload)
         return answer.status, body
 
     def _timed_out(self, method: str) -> FarmError:
@@ -98,7 +98,7 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 
     Raises PeerError if nobody answers.
     """
-    server = HttpServer(address, PORT, within_s, tls.unchecked())
+    server = HttpEndpoint(address, PORT, within_s, tls.unchecked())
     try:
         answer, body = server.request("GET", "/v1/authority", {}, most_bytes=_MOST_BYTES)
     except OSError as error:

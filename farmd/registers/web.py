@@ -11,7 +11,7 @@ from concurrent import futures
 from dataclasses import dataclass
 
 from farmd.base.net import tls
-from farmd.base.net.blocking_http import HttpServer
+from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.registers.store import ANSWER_S
 
 _MOST_BYTES = 1 << 16
@@ -90,7 +90,7 @@ class StoreClient:
     ) -> StoreAnswer:
         """Ask `HOST[:PORT]`. Raises OSError."""
         try:
-            server = HttpServer(host, None, timeout_s, self._context() if self._is_encrypted else None, _connect)
+            server = HttpEndpoint(host, None, timeout_s, self._context() if self._is_encrypted else None, _connect)
             answer, data = server.request(method, path, headers, body, _MOST_BYTES)
             if answer.length:  # The connection has ended early, or this is no register.
                 raise OSError(f"{answer.length} bytes of its answer are missing")

@@ -15,7 +15,7 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
-from farmd.base.net.blocking_http import HttpServer
+from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
@@ -100,7 +100,7 @@ def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
 
 
 def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
-    server = HttpServer(
+    server = HttpEndpoint(
         parts.hostname or "", parts.port, _PATIENCE_S, tls.public() if parts.scheme == "https" else None
     )
     body, headers = webhook_body(parts.hostname or "", farm, story), {"Content-Type": "application/json"}

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class HttpServer:
+class HttpEndpoint:
     """Whom to ask. `host` may end in a port. Without `tls` nothing is encrypted."""
 
     host: str

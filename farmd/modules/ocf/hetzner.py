@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from farmd.base.net import tls
-from farmd.base.net.blocking_http import HttpServer
+from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.modules.ocf.launch import read_secret
 
 _ENDPOINT, _TOKEN_FILE = "https://api.hetzner.cloud/v1", "/etc/hcloud/token"
@@ -128,7 +128,7 @@ class _HetznerApi:
     def _exchange(self, method: str, path: str, body: object) -> tuple[int, str, bytes]:
         timeout_s = max(min(self._deadline_s - time.monotonic(), _REQUEST_S), 0.1)
         context = tls.public() if self._url.scheme == "https" else None
-        server = HttpServer(str(self._url.hostname), self._url.port or (443 if context else 80), timeout_s, context)
+        server = HttpEndpoint(str(self._url.hostname), self._url.port or (443 if context else 80), timeout_s, context)
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json", "User-Agent": "farmd"}
         payload = b"" if body is None else json.dumps(body).encode()
         answer, data = server.request(method, self._url.path.rstrip("/") + path, headers, payload, _MOST_BYTES)
