@@ -71,7 +71,7 @@ class Farm:
             if time.monotonic() - began > seconds:
                 raise LAB_TIMED_OUT.error(lab=self.lab.plan.name, within_s=seconds, what=what, last=last)
             # A condition that starts programs would take a whole processor from the farm that it waits for.
-            time.sleep(min(max(_POLL_S, time.monotonic() - asked), _LONGEST_POLL_S))
+            time.sleep(min(max(_POLL_S, 4 * (time.monotonic() - asked)), _LONGEST_POLL_S))
 
     def last_event(self, node: str) -> int:
         """The id of the newest event of `node`; 0 if it has none."""
