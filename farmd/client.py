@@ -104,6 +104,27 @@ class Client:
         """The farm as this node sees it."""
         return self._call("GET", "/v1/status", "FarmStatus")
 
+    def other_statuses(self, status: FarmStatus, within_s: float = 2.0) -> dict[str, FarmStatus | str]:
+        """Ask the members besides the one that gave `status`, all at once. A text says why one gave no status."""
+        from threading import Thread
+
+        from farmd.findings.verdict import nodes_to_ask
+
+        said: dict[str, FarmStatus | str] = {}
+
+        def ask(node: str) -> None:
+            try:
+                said[node] = Client(self.path, min(self.timeout_s, within_s), node).status().data
+            except FarmError as error:
+                said[node] = f"{node} cannot be asked: {error.cause}"
+
+        threads = [Thread(target=ask, args=(node,), daemon=True) for node in nodes_to_ask(status)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        return said
+
     def counters(self) -> Answer[Counters]:
         """Packets by rule, reason and verdict."""
         return self._call("GET", "/v1/counters", "Counters")

@@ -6,8 +6,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from urllib.parse import quote
 
+from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.model.answers import (
     EventData,
     FailureForecast,
@@ -40,7 +42,7 @@ def know_longest(statuses: Sequence[FarmStatus]) -> None:
         member["since"] = known.get((member["name"], member["state"]))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Seen:
     """The node that was asked, what it sees, and what every node that answers says of itself."""
 
@@ -51,6 +53,11 @@ class Seen:
     others: Mapping[str, FarmStatus] = field(default_factory=dict)
     events: Mapping[str, Sequence[EventData]] = field(default_factory=dict)
     """The last ones of each node, oldest first."""
+
+    @cached_property
+    def health(self) -> HealthVerdict:
+        """The verdict on the cluster and its services."""
+        return verdict(self.status, self.others)
 
     @property
     def farm(self) -> str:
@@ -171,11 +178,7 @@ class Seen:
 
     def problems(self) -> list[tuple[str, ProblemData]]:
         """Everything that is wrong, errors first, each once, with the first node that says so."""
-        found: dict[str, tuple[str, ProblemData]] = {}
-        for node, said in ((self.asked, self.status), *self.others.items()):
-            for problem in said["problems"]:
-                found.setdefault(problem["text"], (node, problem))
-        return sorted(found.values(), key=lambda one: one[1]["severity"] != "error")
+        return [(one["reported_by"][0] or self.asked, one) for one in self.health.problems]
 
 
 def share(member: MemberData, group: str) -> GroupShare | None:

@@ -19,8 +19,9 @@ from starlette.responses import Response
 from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
 from farmd.client import Answer, read_answer
-from farmd.console.seen import GONE, Seen, know_longest
+from farmd.console.seen import Seen, know_longest
 from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UPLOAD_INCOMPLETE, UPLOAD_TOO_LARGE
+from farmd.findings.verdict import nodes_to_ask
 from farmd.model.answers import EventData
 from farmd.model.callers import AccessRole
 
@@ -233,11 +234,9 @@ async def _poll(visit: Visit) -> Seen:
         except FarmError:
             events.pop(name, None)  # The page says who did not answer.
 
-    members = here.data["members"]
-    heard = [one["name"] for one in members if one["name"] != here.node and one["state"] not in GONE]
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(ask_node(here.node, "/v1"))
-        for name in heard:
+        for name in nodes_to_ask(here.data):
             tasks.create_task(ask_node(name, f"/v1/nodes/{name}"))
     know_longest([here.data, *others.values()])
     return Seen(here.node, here.generated_at, here.data, others, events)

@@ -77,7 +77,9 @@ class DaemonBackend(ServerBackend):
         filter_: Filter | None,
         departure: Departure,
         nodes: ClusterNodes,
+        check_modules: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        """`check_modules` raises Refused if this node's modules must not move."""
         super().__init__(daemon)
         self._configs = configs
         self._config = config
@@ -87,8 +89,7 @@ class DaemonBackend(ServerBackend):
         self._movable = departure.movable
         self._nodes = nodes
         self.departure = departure
-        self.check_modules: Callable[[], Awaitable[None]] | None = None
-        """Raises Refused if this node's modules must not move."""
+        self._check_modules = check_modules
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
@@ -114,8 +115,8 @@ class DaemonBackend(ServerBackend):
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Give `member` no new clients. Refused without `force` if nobody would serve them, or data would be lost."""
         target = self._serving(member)
-        if target.id == self._config.me.id and self.check_modules and not force:
-            await self.check_modules()
+        if target.id == self._config.me.id and self._check_modules and not force:
+            await self._check_modules()
         undone = None if force else await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()

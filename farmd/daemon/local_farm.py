@@ -133,8 +133,9 @@ class LocalFarm:
         checks = HealthChecks(config, engine.report, self._served, boot_ns, self._module_here)
         self._ports = MonitoringPorts(config, checks, emit)
         daemon.add(self._ports)
-        self.backend = DaemonBackend(daemon, configs, config, engine, filter_, departure, nodes)
-        self.backend.check_modules = self._modules.refuse_data_loss
+        self.backend = DaemonBackend(
+            daemon, configs, config, engine, filter_, departure, nodes, self._modules.refuse_data_loss
+        )
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
 

@@ -22,13 +22,12 @@ from farmd.config.mirror.reader import FILE, load
 from farmd.config.text_file import decode_anyhow
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
 from farmd.filter.routes import peer_macs
-from farmd.findings.catalogue.footprint import STANDBY_LACKS
-from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
+from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
-from farmd.model.answers import MirrorData, ProblemData
+from farmd.model.answers import MirrorData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -96,30 +95,14 @@ def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
     return {member["name"]: member["state"] for member in status["members"]}
 
 
-def faults(config: ClusterConfig) -> list[tuple[str, ProblemData]]:
-    """The errors in `status` about firewalls, the store and data, each with its check. Empty without a farmd."""
+def cluster_verdict(socket: Path) -> HealthVerdict:
+    """Return the verdict of `farmctl status`; an empty one without a farmd."""
+    client = Client(socket, _API_TIMEOUT_S)
     try:
-        status = Client(config.api_socket, _API_TIMEOUT_S).status().data
+        status = client.status().data
     except FarmError:
-        return []
-    store = (one for one in status["problems"] if one.get("order") == "third-vote" and one["severity"] == "error")
-    found = [
-        ("firewall", one) for one in status["problems"] if PORT_CLOSED.matches(one) or MIRROR_PORT_CLOSED.matches(one)
-    ]
-    found += [("third-vote", one) for one in store]
-    problems = list(status["problems"])
-    for node in sorted({node for pair in status.get("pairs", {}).values() for node in pair} - {config.me.name}):
-        with suppress(FarmError):  # Only a primary knows what its application writes.
-            problems += Client(config.api_socket, _API_TIMEOUT_S, node).status().data["problems"]
-    return found + [("module-data", one) for one in problems if any(kind.matches(one) for kind in STANDBY_LACKS)]
-
-
-def errors(socket: Path) -> list[ProblemData]:
-    """All errors in this node's `status`. Empty without a farmd."""
-    try:
-        return [one for one in Client(socket, _API_TIMEOUT_S).status().data["problems"] if one["severity"] == "error"]
-    except FarmError:
-        return []
+        return HealthVerdict()
+    return verdict(status, client.other_statuses(status))
 
 
 def mirrors(socket: Path) -> list[MirrorData]:

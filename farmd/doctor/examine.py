@@ -24,9 +24,14 @@ from farmd.doctor import (
     timing,
 )
 from farmd.doctor.facts import VipFacts
-from farmd.doctor.finding import Diagnosis, of_error, of_problem, ok
+from farmd.doctor.finding import Diagnosis, found, of_error, of_problem, ok
 from farmd.filter import lone_fence
+from farmd.findings.catalogue.footprint import STANDBY_LACKS
+from farmd.findings.catalogue.health import SERVICE_AT_RISK, SERVICE_DOWN
+from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.findings.catalogue.tools import FLOOD_TEST_NOT_NEEDED
+from farmd.findings.finding import Severity
+from farmd.findings.verdict import ServiceState
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places
@@ -55,8 +60,6 @@ def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
     yield from _guarded("firewall", lambda: [farm.firewall(control.examine(needs.of_config(config)))])
-    # Only another server sees what gets through this one's firewall, and only farmd asks the store.
-    yield from (of_problem(*fault) for fault in ask_farm.faults(config))
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
     yield from timing.judge(timing.ask(config))
     yield from _guarded("gateway", lambda: _gateway(config))
@@ -83,9 +86,25 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
             yield from map(farm.unasked_mirror, names)
 
 
-def errors_of_status(server: ServerConfig) -> Iterator[Diagnosis]:
-    """What farmd itself finds wrong. For when no check has failed: the doctor must not contradict `status`."""
-    return (of_problem("status", one) for one in ask_farm.errors(server.api_socket))
+def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]:
+    """Yield the cluster's verdict. If a check `has_failed`, leave out the errors that may only repeat it."""
+    health = ask_farm.cluster_verdict(server.api_socket)
+    yield from (of_problem("service", one) for one in health.reasons if SERVICE_DOWN.matches(one) and not has_failed)
+    for one in health.services:
+        if one.state is ServiceState.SERVED:
+            yield ok("service", f"service {one.name} is served")
+        elif one.state is ServiceState.AT_RISK:
+            yield found("service", SERVICE_AT_RISK(group=one.name, why=one.why))
+    for problem in health.problems:
+        is_error = problem["severity"] == Severity.ERROR
+        if PORT_CLOSED.matches(problem) or MIRROR_PORT_CLOSED.matches(problem):
+            yield of_problem("firewall", problem)
+        elif any(kind.matches(problem) for kind in STANDBY_LACKS):
+            yield of_problem("module-data", problem)
+        elif is_error and problem.get("order") == "third-vote":
+            yield of_problem("third-vote", problem)
+        elif is_error and not has_failed:
+            yield of_problem("status", problem)
 
 
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
@@ -159,8 +178,8 @@ def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:
     """The filter's interfaces."""
-    found, failures = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
-    return found or (), failures
+    links, failures = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
+    return links or (), failures
 
 
 def _try(check: str, question: Callable[[], _T]) -> tuple[_T | None, list[Diagnosis]]:

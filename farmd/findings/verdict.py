@@ -1,21 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the cluster is healthy: clients are served, and the next failure would be survived.
+"""The one verdict on the cluster and each service: are clients served, and would the next failure be survived? Pure.
 
-The API, the metrics, farmctl, the console and an upgrade all ask here. The verdict goes by the fields of a status, not
-by codes alone, so it also holds for nodes of an earlier release.
+farmctl, the console, stories, metrics and an upgrade all ask here, with the statuses of the nodes in `nodes_to_ask`.
+The same statuses give the same verdict on every node. It goes by their fields, so it holds for earlier releases too.
+
+A risk that people have chosen, such as a drain or two nodes without a tiebreaker, is only a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from farmd.base.phrases import with_node_name
 from farmd.findings.catalogue.health import (
     CLIENTS_UNSERVED,
     MIRROR_UNUSABLE,
     NO_VIEW,
-    NOBODY_SERVES,
     NODE_GONE,
     NODE_NOT_UP,
     NODE_UNATTENDED,
@@ -24,10 +27,15 @@ from farmd.findings.catalogue.health import (
     NOT_LET_IN,
     SELF_GONE,
     SELF_WITHOUT_LEASE,
+    SERVICE_DOWN,
 )
+from farmd.findings.catalogue.members import NO_SPARE_VOTE
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
+from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.finding import Finding, Severity
-from farmd.model.nodes import MemberState, Role
+from farmd.findings.problems import merged_problems
+from farmd.findings.serving import Serving, is_about_rule, serving
+from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.unavailability import MEANINGS, Unavailability
 
 if TYPE_CHECKING:
@@ -37,12 +45,41 @@ SUMMARY_CHARACTERS = 120
 _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 
 
+class ServiceState(StrEnum):
+    """What the clients of a service get."""
+
+    SERVED = "served"
+    AT_RISK = "at-risk"
+    """Some clients fail, or the next failure may not be survived."""
+    DOWN = "down"
+    STOPPED = "stopped"
+    """People have stopped it everywhere."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceVerdict:
+    """The state of one service, the nodes that serve it, and the text and code of its gravest problem."""
+
+    name: str
+    state: ServiceState
+    nodes: Sequence[str] = ()
+    why: str = ""
+    code: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class HealthVerdict:
     """`reasons` say why the cluster is not healthy, the gravest first. `remedy` is that of the first."""
 
     reasons: Sequence[ProblemData] = ()
     remedy: str = ""
+    services: Sequence[ServiceVerdict] = ()
+    problems: Sequence[ProblemData] = ()
+    """Those of all nodes, errors first."""
+
+    def named(self, state: ServiceState) -> list[str]:
+        """Return the names of the services in this state."""
+        return [one.name for one in self.services if one.state is state]
 
     @property
     def is_healthy(self) -> bool:
@@ -53,7 +90,11 @@ class HealthVerdict:
         """Its keys in a `FarmStatus`."""
         # An earlier release undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
         reasons = [{key: value for key, value in one.items() if key != "values"} for one in self.reasons]
-        return {"healthy": self.is_healthy, "unhealthy_because": reasons}
+        return {
+            "healthy": self.is_healthy,
+            "unhealthy_because": reasons,
+            "verdicts": [asdict(one) for one in self.services],
+        }
 
     @property
     def text(self) -> str:
@@ -74,13 +115,54 @@ class HealthVerdict:
         return ""
 
 
-def verdict(status: FarmStatus, others: Iterable[FarmStatus] = ()) -> HealthVerdict:
-    """The verdict of the node that gave `status`. `others` are those of the nodes with mirror modules, if known."""
-    problems = status["problems"]
-    reasons = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
-    if not is_explained(status):
-        reasons = _once(_outages(status)) or reasons or _once(_single_replicas(status, others))
-    return HealthVerdict(reasons, _remedy(reasons[0], problems)) if reasons else HealthVerdict()
+def nodes_to_ask(status: FarmStatus) -> list[str]:
+    """Return the other members whose status the verdict needs. Nobody waits for a node or a farmd that is gone."""
+    heard = (one for one in status["members"] if not one["self"] and one["state"] not in SILENT)
+    gone = Unavailability.UNATTENDED.word
+    return [one["name"] for one in heard if all(share.get("hindrance") != gone for share in one["groups"])]
+
+
+def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = None) -> HealthVerdict:
+    """Judge the cluster by one node's status and those of the `others`. A text stands for a node that gave none."""
+    statuses = {next((one["name"] for one in status["members"] if one["self"]), ""): status}
+    if is_explained(status):
+        problems = merged_problems(statuses)
+        return HealthVerdict(problems, problems[0]["next_step"], problems=problems)
+    statuses |= {node: one for node, one in (others or {}).items() if not isinstance(one, str) and one["farm"]}
+    statuses = dict(sorted(statuses.items()))
+    view = max(statuses.values(), key=lambda one: (one["lease"]["valid"], one["view"]["epoch"] if one["view"] else 0))
+    problems = merged_problems(statuses)
+    errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
+    outages = _of_all(statuses, _outages)
+    risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
+    found = list(serving(view, statuses))
+    services = [_of_service(one, view, [*errors, *outages, *risks]) for one in found]
+    # A node without a lease may only be cut off, so its headline says no more than that.
+    down = [one for one in found if not (one.nodes or one.is_stopped) and view["lease"]["valid"]]
+    reasons = [SERVICE_DOWN(group=one.name, ports=one.dead_ports).as_problem() for one in down]
+    reasons += outages or errors or risks
+    return HealthVerdict(reasons, _remedy(reasons[0], problems) if reasons else "", services, problems)
+
+
+def _of_service(service: Serving, view: FarmStatus, faults: Sequence[ProblemData]) -> ServiceVerdict:
+    name = service.name
+    if service.is_stopped and not service.nodes:
+        return ServiceVerdict(name, ServiceState.STOPPED)
+
+    def is_affected(fault: ProblemData) -> bool:
+        if "module" in fault:
+            return fault["module"] == name
+        if "node" in fault:  # It is away. If its vote is missed, that is another fault.
+            return len(service.nodes) + service.has_standby < 2
+        if probed := {rule["group"] for rule in view["rules"] if is_about_rule(fault, rule)}:
+            return name in probed
+        return not (SYNC_LOCAL_CHANGE.matches(fault) and name in view.get("pairs", ()))
+
+    cause = min(filter(is_affected, faults), key=lambda one: "module" not in one, default=None)
+    if cause is None:
+        return ServiceVerdict(name, ServiceState.SERVED if service.nodes else ServiceState.DOWN, service.nodes)
+    state = ServiceState.AT_RISK if service.nodes else ServiceState.DOWN
+    return ServiceVerdict(name, state, service.nodes, cause["text"], cause.get("code", ""))
 
 
 def is_explained(status: FarmStatus) -> bool:
@@ -88,8 +170,15 @@ def is_explained(status: FarmStatus) -> bool:
     return any(one.get("explains_all") for one in status["problems"])
 
 
-def _once(findings: Iterable[Finding]) -> list[ProblemData]:
-    return list({one.text: one.as_problem() for one in findings}.values())
+def _of_all(statuses: Mapping[str, FarmStatus], find: Callable[[FarmStatus], Iterable[Finding]]) -> list[ProblemData]:
+    """Return what `find` yields for any node, each text once."""
+    found: dict[str, ProblemData] = {}
+    for node, status in statuses.items():
+        for one in find(status):
+            text = with_node_name(node, one.text) if len(statuses) > 1 else one.text
+            if text not in found:
+                found[text] = one.as_problem() | {"text": text}
+    return list(found.values())
 
 
 def _remedy(reason: ProblemData, problems: Sequence[ProblemData]) -> str:
@@ -103,28 +192,20 @@ def _remedy(reason: ProblemData, problems: Sequence[ProblemData]) -> str:
 
 
 def _outages(status: FarmStatus) -> Iterator[Finding]:
-    """The mirrors, services, modules and nodes that do not serve."""
+    """The mirrors, rules and nodes that do not serve."""
     mirrors = [each for each in status.get("mirrors", ()) if each["wanted"]]
     yield from (MIRROR_UNUSABLE(mirror=each["name"], why=each["why"]) for each in mirrors if not each["serving"])
     yield from (SPLIT_BRAIN(mirror=each["name"]) for each in mirrors if each.get("split"))
+    groups = {rule["name"]: {"group": rule["group"]} for rule in status["rules"]}
     for service in (*status.get("services", ()), *status.get("ports", ())):
         if not service["served"]:
-            yield CLIENTS_UNSERVED(why=service["why"])
+            yield CLIENTS_UNSERVED(why=service["why"], **groups.get(service["rule"], {}))
     if status["farm"]:
-        yield from _unserved_modules(status)
         yield from _of_this_node(status)
         for member in status["members"]:
             yield from _of_member(member)
     elif status["phase"] == "left":
         yield SELF_GONE()
-
-
-def _unserved_modules(status: FarmStatus) -> Iterator[Finding]:
-    """Modules that have clients on no node, though nobody stopped them here."""
-    for module in status.get("modules", ()):
-        shares = [each for one in status["members"] for each in one["groups"] if each["group"] == module["name"]]
-        if (module["wanted"] or module["trouble"]) and shares and not any(each["buckets"] for each in shares):
-            yield NOBODY_SERVES(module=module["name"])
 
 
 def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
@@ -151,8 +232,8 @@ def _of_member(member: MemberData) -> Iterator[Finding]:
             yield NODES_UNAVAILABLE(group=group, why=MEANINGS.get(why, why))
 
 
-def _single_replicas(status: FarmStatus, others: Iterable[FarmStatus]) -> Iterator[Finding]:
+def _single_replicas(status: FarmStatus) -> Iterator[Finding]:
     """The mirrors that a reboot of their primary would take down."""
-    theirs = (each for there in others for each in there.get("mirrors", ()) if each["name"] in status.get("pairs", ()))
-    names = {each["name"] for each in (*status.get("mirrors", ()), *theirs) if each["wanted"] and not each["in_sync"]}
-    return (NOT_IN_SYNC(mirror=name) for name in sorted(names))
+    return (
+        NOT_IN_SYNC(mirror=one["name"]) for one in status.get("mirrors", ()) if one["wanted"] and not one["in_sync"]
+    )

@@ -57,13 +57,14 @@ _SPECS = (
         (),
         "What is left of this node's kernel lease; 0 = it accepts nothing.",
     ),
+    Spec("farm_healthy", MetricType.GAUGE, (), "1 if the cluster is healthy, as `farmctl status --check` says."),
     Spec(
-        "farm_healthy",
+        "farm_service_state",
         MetricType.GAUGE,
-        (),
-        "1 if this node finds the cluster healthy. Take the minimum: only a mirror's own nodes know its state.",
+        ("service", "state"),
+        "1 for the cluster's verdict on a service (served, at-risk, down or stopped), 0 for the others.",
     ),
-    Spec("farm_problems", MetricType.GAUGE, ("severity",), "Problems that `farmctl status` shows on this node."),
+    Spec("farm_problems", MetricType.GAUGE, ("severity",), "Problems that this node reports."),
     Spec(
         "farm_problem",
         MetricType.GAUGE,

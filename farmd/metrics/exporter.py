@@ -26,6 +26,7 @@ from farmd.model.nodes import Role
 
 MEMORY_FILE = "metrics.json"
 """In the state folder: the totals made from events."""
+_PEERS_S = 1.0
 _PAGE = 1000
 """Events in one answer: the most that the API gives."""
 
@@ -66,7 +67,8 @@ class FarmCollector:
             status = self._measured(readings, "status", lambda: self._client.status().data)
             counters = self._measured(readings, "counters", lambda: self._client.counters().data)
             totals = self._measured(readings, "events", self._count)
-        return families(Scrape(status, counters, totals, tuple(readings)), self._facts)
+        others = self._client.other_statuses(status, _PEERS_S) if status else None
+        return families(Scrape(status, counters, totals, tuple(readings), others), self._facts)
 
     def _count(self) -> Totals:
         """The totals with what happened since the last scrape."""

@@ -14,7 +14,7 @@ from datetime import datetime
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from farmd.findings.verdict import verdict
+from farmd.findings.verdict import ServiceState, verdict
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, Durations, Totals
 from farmd.model.answers import (
@@ -77,6 +77,7 @@ class Scrape:
     counters: Counters | None
     totals: Totals | None
     readings: tuple[Reading, ...] = ()
+    others: Mapping[str, FarmStatus | str] | None = None
 
 
 def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
@@ -106,6 +107,10 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Iterator[tuple[str, R
     yield "farm_collector_success", [((one.collector,), one.success) for one in snapshot.readings]
     yield "farm_collector_duration_seconds", [((one.collector,), one.seconds) for one in snapshot.readings]
     if status is not None:
+        health = verdict(status, snapshot.others)
+        yield "farm_healthy", [((), health.is_healthy)]
+        states = [((one.name, state.value), one.state is state) for one in health.services for state in ServiceState]
+        yield "farm_service_state", states
         yield from _node(status, facts.role)
         yield from _view(status["view"])
         yield "farm_buckets", [((group,), BUCKETS) for group in status["groups"]]
@@ -144,7 +149,6 @@ def _node(status: FarmStatus, role: Role) -> Iterator[tuple[str, Rows]]:
     yield "farm_exclusive", [((), status["exclusive"])]
     if role is Role.NODE:
         yield "farm_lease_left_seconds", [((), status["lease"]["left_seconds"])]
-    yield "farm_healthy", [((), verdict(status).is_healthy)]
     yield "farm_problems", _problems(status["problems"])
     yield "farm_problem", Counter((one["code"], one["severity"]) for one in status["problems"] if "code" in one).items()
     yield "farm_filter_attached", _attached(status["filter"])

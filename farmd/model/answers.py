@@ -135,10 +135,20 @@ class ProblemData(TypedDict):
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
     is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.
     node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.
+    reported_by: NotRequired[list[str]]  # Only in a verdict: the nodes that have it in their status.
     order: NotRequired[str]
     """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`, `firewall`; or `look`."""
     explains_all: NotRequired[bool]
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
+
+
+class ConditionData(TypedDict):
+    """What must hold for the answering node to serve a group."""
+
+    group: str
+    name: str  # `module` or `shared-paths`.
+    state: str  # `met`, `unmet` or `unknown`.
+    finding: ProblemData | None  # None if it is met.
 
 
 class EngineData(TypedDict):
@@ -415,9 +425,11 @@ class FarmStatus(TypedDict):
     rules: list[RuleData]
     problems: list[ProblemData]
     healthy: NotRequired[bool]
-    """By what this node knows. `farmctl --json status` also asks the nodes of mirror modules, as `--check` does."""
+    """By what this node knows. `farmctl --json status` also asks the other nodes, as `--check` does."""
     unhealthy_because: NotRequired[list[ProblemData]]
     """The gravest reason first, without `values`. Empty if `healthy`."""
+    verdicts: NotRequired[list[dict[str, Any]]]
+    """For each service, as `healthy`: `name`, `state` (served, at-risk, down or stopped), `nodes`, `why`, `code`."""
     if_fails: NotRequired[dict[str, FailureForecast]]
     """By member."""
     engine: NotRequired[EngineData]
@@ -425,6 +437,7 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    conditions: NotRequired[list[ConditionData]]
     bgp: NotRequired[list[BgpData]]
     probes: NotRequired[list[ProbeData]]
     ports: NotRequired[list[ServiceData]]

@@ -67,6 +67,10 @@ class StoryData(TypedDict):
     """The node whose planned departure is the cause; "" if there is another cause."""
     was_rebooted: NotRequired[bool]
     """That node has started again since."""
+    down: NotRequired[list[str]]
+    """The services that were down when it was written."""
+    verdict: NotRequired[str]
+    """The cluster's verdict at that time, in words; "" if it is not known."""
 
 
 class StoryList(TypedDict):

@@ -26,11 +26,11 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.findings.catalogue.usage import PACKAGE_UNREADABLE, SEVERAL_PACKAGES
+from farmd.findings.verdict import verdict
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
-from farmd.operations.pairs import ask_pairs, verdict_with
 from farmd.operations.progress import Progress, Steps, done, retry, wait
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
     """Give each server that of the packages `files` which fits it, unless it has that version."""
     offered = _read(files)
     status = cluster.client().status().data
-    health = verdict_with(status, ask_pairs(cluster, status))
+    health = verdict(status, cluster.client().other_statuses(status))
     if not (health.is_healthy or force):
         raise UPGRADE_UNHEALTHY.error(cause=health.text)
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.

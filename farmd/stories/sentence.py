@@ -56,8 +56,8 @@ class StoryText:
         return text_of((*self.lasting, *self.present))
 
 
-def compose(draft: Draft, moments: Sequence[Moment]) -> StoryText:
-    """The story of `draft`; `moments` are those of all nodes, in order of time."""
+def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -> StoryText:
+    """The story of `draft`; `moments` are those of all nodes, in order of time. The services `down` have no node."""
     if draft.module:
         story = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
         more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
@@ -66,7 +66,7 @@ def compose(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         return replace(story, lasting=story.lasting + more)
     # The events of a node that was removed since have no name any more.
     if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
-        return _lost_nodes(draft, moments)
+        return _lost_nodes(draft, moments, down)
     return _host(draft, moments)
 
 
@@ -357,7 +357,7 @@ _PHASES = {
 }
 
 
-def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     others = [one for one in moments if one.node not in draft.nodes and one.at_ms >= draft.began_ms - 1000]
     done = [one for one in others if one.kind == "failover.done"]
     failed = [one for one in others if one.kind == "member.failed" and one.member in draft.nodes]
@@ -365,14 +365,19 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
     cause = _why_lost(draft, moments)
     stranded = (f"No other server took {listed(left)} over by itself",) if (left := not_taken_over(others)) else ()
+    dead = [name for name in down if name not in left]
+    first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
+    # A takeover that is under way has a story of its own, which says how it ends.
+    needs_help = bool(set(down) - {one.module for one in others if one.kind == TAKEOVER})
     if not done:  # The node that took the clients over may not have reported yet.
-        return StoryText(cause, (cause, *stranded))
+        return StoryText(cause, (first, *stranded), needs_help=needs_help)
     slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
     takers = listed(sorted({one.node for one in done}))
-    if stranded:
-        return StoryText(cause, (cause, *stranded, f"Any other service went to {takers} after {span(waited_ms)}"))
+    if stranded or dead:
+        rest = f"Any other service went to {takers} after {span(waited_ms)}"
+        return StoryText(cause, (first, *stranded, rest), needs_help=needs_help)
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
     said = [f"{cause}, so {takers} took {clients} over after {span(waited_ms)}"]
     if cut:

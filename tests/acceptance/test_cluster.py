@@ -82,6 +82,13 @@ def wait_healthy(lab):
         must(lab, node, "farmctl status --wait")
 
 
+def verdicts(lab, node):
+    return {
+        one["name"]: one["state"]
+        for one in json.loads(database.must(lab, node, "farmctl", "--json", "status"))["data"]["verdicts"]
+    }
+
+
 def runs_of_postgresql(commits):
     return len({commit.server for commit in commits.seen()})
 
@@ -129,6 +136,11 @@ def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_th
     Farm(lab).wait("the standby commits", lambda: runs_of_postgresql(commits) == 2, seconds=90)
     visitors.wait_served_by(set(NODES) - {primary})
     assert len(visitors.take_failed()) <= 1, "only the visitor that the dead node had accepted may fail"
+    at_risk = {"db": "at-risk", "nginx": "at-risk"}.items()
+    left = set(NODES) - {primary}
+    Farm(lab).wait(
+        "both say what is at risk", lambda: all(verdicts(lab, node).items() >= at_risk for node in left), seconds=30
+    )
     must(lab, "node3", f"echo third >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
     assert visitors.take_failed() == []
 
@@ -140,6 +152,7 @@ def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_th
     must(lab, database.other(primary), "farmctl switchover db")
     Farm(lab).wait("the returned node commits", lambda: runs_of_postgresql(commits) == 3, seconds=90)
     wait_healthy(lab)
+    assert set(verdicts(lab, "node3").values()) == {"served"}
 
 
 def test_a_floating_vip_leaves_a_node_whose_check_fails_and_comes_back(lab):

@@ -54,8 +54,8 @@ def doctor(
         wait_for_start(server.api_socket)
         findings = list(examine.bare() if alone else examine.examine(reader.load(config)))
         findings += examine.daemon_and_mirrors(server, is_in_farm=not alone)
-        if not alone and worst(findings) is not Level.FAIL:
-            findings += examine.errors_of_status(server)
+        if not alone:
+            findings += examine.of_cluster(server, has_failed=worst(findings) is Level.FAIL)
     level = worst(findings)
     report = {"level": level, "findings": [asdict(finding) for finding in findings]}
     session.emit("DoctorReport", report, render(findings, session.style), node=server.name)

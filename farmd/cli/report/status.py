@@ -11,23 +11,23 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
-from farmd.base.phrases import counted, duration
+from farmd.base.phrases import counted, duration, some_of
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.findings.legacy import completed_story
-from farmd.findings.verdict import is_explained
+from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import Role
 from farmd.model.storydata import past_of
-from farmd.operations.pairs import ask_pairs, modules_of, verdict_with, with_their_problems
+from farmd.operations.pairs import modules_of
 from farmd.operations.progress import Progress, Steps, wait
 
 if TYPE_CHECKING:
     import typer
 
     from farmd.client import Answer
-    from farmd.model.answers import FarmStatus, GroupShare, MemberData, MirrorData
+    from farmd.model.answers import FarmStatus, GroupShare, MemberData, MirrorData, ProblemData
     from farmd.operations.pairs import Said
 
 _DEFAULT_WATCH_S = 2.0
@@ -45,6 +45,7 @@ STATE_COLOURS = {
     "FAILED": "red",
     "UNSEEN": "red",
 }
+_VERDICT_COLOURS = {"served": "green", "at-risk": "yellow", "down": "red"}
 _SHARE_HEADS = ("WEIGHT", "SHARE")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
@@ -77,10 +78,11 @@ def status(
 ) -> None:
     """Show the cluster's health, problems first.
 
-    The cluster is healthy when all of this is true. Every node that should serve is up, or somebody has drained it.
-    This node has a valid lease, so it may serve. Each rule has a program that listens for its clients. Some node serves
-    each module, unless somebody stopped the module. Each started mirror can be used, and its copies are in sync. No
-    problem is marked `!!`, as for example a full disk is, or a database without a standby. No node waits to leave.
+    The cluster is healthy when clients are served, and the next failure would be survived. So every node is up or
+    drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as two
+    nodes without a tiebreaker, is only a warning.
+
+    Each service is served, at-risk, down, or stopped by a person. It is down if no node answers at one of its ports.
 
     Each problem ends with its code in brackets. `farmctl help CODE` explains it.
 
@@ -88,8 +90,8 @@ def status(
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
     last heartbeat. FILES is its version of the shared paths; see `farmctl sync status`.
 
-    Modules of mode mirror are shown as both of their nodes see them. --json has only what this node says, but its keys
-    `healthy` and `unhealthy_because` agree with --check.
+    All nodes are asked, so each shows the same verdict and problems. --json has only what this node says, but its keys
+    `healthy`, `unhealthy_because` and `verdicts` are those of the cluster.
     """
     if watch is not None:
         _watch(session, watch)
@@ -99,7 +101,7 @@ def status(
         _print_what_runs(session)
         raise
     _print(session, answer, said)
-    health = verdict_with(answer.data, said)
+    health = verdict(answer.data, said)
     if not health.is_healthy and (wait or check):
         waited = duration(wait_duration) if wait else ""
         subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
@@ -118,7 +120,7 @@ def list_modules(session: Session) -> None:
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
     """The table of this node's modules and other nodes' mirror modules. Next steps are left to `_problems`."""
     modules, now = answer.data.get("modules", []), answer.generated_at
-    if not said:
+    if not answer.data.get("pairs"):
         return modules_table(modules, now, style, with_steps=False) if modules else ""
     found = [*((one["name"], answer.node, one) for one in modules), *modules_of(answer.data, said)]
     rows = sorted((name, node, *module_cells(one, now, with_step=False)) for name, node, one in found)
@@ -128,7 +130,10 @@ def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:
 def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -> str:
     """The status as text."""
     status, now = answer.data, answer.generated_at
-    blocks = [_headline(answer, style, said), _problems(status, style), _modules(answer, said or {}, style)]
+    health = verdict(status, said)
+    unasked = "\n".join(sorted(f"?  {why}" for why in (said or {}).values() if isinstance(why, str)))
+    blocks = [_headline(answer, style, health), _problems(health.problems, style), unasked]
+    blocks += [_services(health, style) if status["farm"] else "", _modules(answer, said or {}, style)]
     if status["farm"] and not is_explained(status):
         blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
@@ -150,14 +155,18 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     return "\n\n".join(block for block in blocks if block)
 
 
+def _services(health: HealthVerdict, style: Style) -> str:
+    rows = [(one.name, one.state, some_of(one.nodes) if one.nodes else "", one.code) for one in health.services]
+    return table(("SERVICE", "VERDICT", "ON", "CAUSE"), rows, style=style, colours=_VERDICT_COLOURS) if rows else ""
+
+
 def _mirrors(mirrors: Sequence[MirrorData]) -> str:
     lines = [(each["name"], each["role"].upper(), each["directory"], each["why"]) for each in mirrors]
     return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), lines) if lines else ""
 
 
-def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> str:
+def _headline(answer: Answer[FarmStatus], style: Style, health: HealthVerdict) -> str:
     status = answer.data
-    health = verdict_with(status, said or {})
     words = style("healthy", "green") if health.is_healthy else f"{style('NOT HEALTHY', 'red')}: {health.summary}"
     if status["phase"] == "left":
         return f"{style(answer.node, 'bold')} has left the farm: {words}"
@@ -168,10 +177,9 @@ def _headline(answer: Answer[FarmStatus], style: Style, said: Said | None) -> st
     return f"farm {style(status['farm'], 'bold')} as {answer.node} sees it ({status['phase']}): {words}"
 
 
-def _problems(status: FarmStatus, style: Style) -> str:
-    """Errors first. Problems with the same remedy stand together, above that remedy."""
+def _problems(problems: Sequence[ProblemData], style: Style) -> str:
+    """Problems with the same remedy stand together, above that remedy."""
     by_step: dict[tuple[str, str], list[str]] = {}
-    problems = sorted(status["problems"], key=lambda problem: problem["severity"] != "error")
     for problem in problems:
         mark, colour = _MARKS.get(problem["severity"], ("!", "yellow"))
         code = f" [{problem['code']}]" if "code" in problem else ""
@@ -291,13 +299,12 @@ def _heard(member: MemberData) -> str:
 
 def _poll(session: Session) -> tuple[Answer[FarmStatus], Said]:
     answer = session.client().status()
-    said = ask_pairs(session, answer.data)
-    return replace(answer, data=with_their_problems(answer.node, answer.data, said)), said
+    return answer, session.client().other_statuses(answer.data)
 
 
 def _print(session: Session, answer: Answer[FarmStatus], said: Said, *, stream: bool = False) -> None:
     if session.json:
-        data = {**answer.raw["data"], **verdict_with(answer.data, said).as_data()}
+        data = {**answer.raw["data"], **verdict(answer.data, said).as_data()}
         answer = replace(answer, raw={**answer.raw, "data": data})
     session.show(answer, render(answer, session.style, said), stream=stream)
 
@@ -339,7 +346,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> Steps[tuple[Answer[F
         nonlocal last, shown
         try:
             answer, said = last = _poll(session)
-            text = verdict_with(answer.data, said).summary
+            text = verdict(answer.data, said).summary
         except (DaemonUnreachable, TimedOut) as error:
             last, text = error, f"farmd does not answer yet ({error.cause})"
         if text not in ("", shown) and wait_s:

@@ -15,6 +15,7 @@ from urllib.parse import quote
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, moment, say
 from farmd.console.views.copies import CopyPair, mirrors, pair
+from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
 from farmd.model.nodes import MemberState
 
@@ -39,10 +40,6 @@ class Slab:
     state: str
     word: str = ""
     note: str = ""
-    is_draining: bool = False
-    """It gets no new clients, but still serves those that it has."""
-    is_stopped: bool = False
-    """People have stopped it: nothing is wrong."""
 
 
 class ServiceKind(StrEnum):
@@ -102,7 +99,10 @@ def _ports(rules: Sequence[RuleData]) -> str:
 
 def slabs(seen: Seen, service: Service) -> list[Slab]:
     """A slab for each serving member, in their order."""
-    return [_slab(seen, service, member) for member in seen.nodes]
+    cells = [_slab(seen, service, member) for member in seen.nodes]
+    if service.name in seen.health.named(ServiceState.DOWN):
+        return [Slab("waits", say("state.fails")) if one.state == "serves" else one for one in cells]
+    return cells
 
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
@@ -144,7 +144,7 @@ def _is_light(seen: Seen, module: str) -> bool:
 def _of_share(member: MemberData, group: str) -> Slab:
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
-        return Slab("busy", say("state.drains"), left, is_draining=True)
+        return Slab("busy", say("state.drains"), left)
     if member["state"] == MemberState.DRAINED:
         return Slab("waits", say("state.drained"))
     part = share(member, group)
@@ -159,7 +159,7 @@ def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
     """What its own state says; None if it is healthy and shares clients with others."""
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
-        return Slab("", say("state.stopped"), module["trouble"], is_stopped=not module["trouble"])
+        return Slab("", say("state.stopped"), module["trouble"])
     if state == "WAIT" and readiness == "NotReady":
         return Slab("waits", say("state.waits"), module["waits_for"])
     if readiness == "Transient":
@@ -191,7 +191,7 @@ def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:
         return Slab("serves", say("state.alone"), say("state.only_copy"))
     if role == "stopped":
         why = mirror["why"] if mirror["wanted"] else ""
-        return Slab("", say("state.stopped"), why, is_stopped=not why)
+        return Slab("", say("state.stopped"), why)
     if in_sync:
         return Slab("ready", say("state.ready"), copies.second_has)
     return Slab("waits", say("state.waits"), mirror["why"])

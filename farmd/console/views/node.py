@@ -10,7 +10,8 @@ from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.console.views.board import Slab, Statement, services, slabs, state_of
 from farmd.console.views.copies import pairs
-from farmd.console.views.overview import after_a_loss, no_spare_vote, node_href, to_repair, unserved, without_quorum
+from farmd.console.views.overview import after_a_loss, no_spare_vote, node_href, titles, to_repair, without_quorum
+from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.nodes import MemberState, Role
 from farmd.model.sync import FIT_STATES
@@ -57,7 +58,7 @@ def _taken_over(seen: Seen) -> Statement:
     others = [one["name"] for one in seen.living if one["state"] == MemberState.UP and seen.has_lease(one["name"])]
     if not others:
         return Statement("copies1", "bad", say("nodepage.not_taken"))
-    if down := unserved(seen):
+    if down := titles(seen, ServiceState.DOWN):
         return Statement("down", "bad", say("nodepage.unserved", services=some(down)))
     return Statement("copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=some(others)))
 

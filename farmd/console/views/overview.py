@@ -11,9 +11,9 @@ from farmd.base.phrases import with_node_name
 from farmd.console.fates import at_risk
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
-from farmd.console.views.board import Service, ServiceKind, Statement, services, slabs, state_of
-from farmd.console.views.copies import CopyPair, pair, pairs
-from farmd.findings.verdict import verdict
+from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
+from farmd.console.views.copies import CopyPair, pairs
+from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import MemberState, Role
 
@@ -38,8 +38,7 @@ class BrowserTab:
 
 def tab(seen: Seen, title: str) -> BrowserTab:
     """On every page: the verdict of `farmctl status` on the whole cluster, before the page's own `title`."""
-    found = verdict(seen.status, seen.others.values())
-    if not found.is_healthy:
+    if not seen.health.is_healthy:
         return BrowserTab(say("page.unhealthy", title=title), "bad")
     has_warning = any(answer.tone in ("bad", "warn") for answer in answers(seen)) or bool(seen.problems())
     return BrowserTab(say("page.healthy", title=title), "warn" if has_warning else "good")
@@ -52,20 +51,20 @@ def answers(seen: Seen) -> list[Statement]:
     return [_who_serves(seen), _is_data_safe(seen), _what_next(seen)]
 
 
-def unserved(seen: Seen) -> list[str]:
-    """The services whose clients nobody answers, without those that people have stopped."""
-    return [one.title for one in services(seen) if not (_is_served(seen, one) or _is_stopped(seen, one))]
+def titles(seen: Seen, state: ServiceState) -> list[str]:
+    """Return the titles of the services with this verdict."""
+    return [one.title for one in services(seen) if one.name in seen.health.named(state)]
 
 
 def _who_serves(seen: Seen) -> Statement:
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return without_quorum(seen)
-    if down := unserved(seen):
+    if down := titles(seen, ServiceState.DOWN):
         says = say("overview.down", module=down[0]) if len(down) == 1 else say("overview.down_many", n=len(down))
         return Statement("down", "bad", says, say("overview.down_detail"))
     lost = [member for member in seen.nodes if member["state"] in (*GONE, MemberState.UNFIT)]
     lost = [member for member in lost if member["state"] != MemberState.LEFT]
-    stopped = [one.title for one in services(seen) if _is_stopped(seen, one)]
+    stopped = titles(seen, ServiceState.STOPPED)
     running = count("service", len(services(seen)) - len(stopped))
     detail = say("overview.running_detail", services=running, servers=count("server", len(seen.living)))
     if stopped:
@@ -74,8 +73,10 @@ def _who_serves(seen: Seen) -> Statement:
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "warn", say("overview.still_running"), detail)
-    if not (found := verdict(seen.status, seen.others.values())).is_healthy:
-        return Statement("served", "warn", say("overview.running"), say("overview.unhealthy", why=found.summary))
+    if not seen.health.is_healthy:
+        risky = titles(seen, ServiceState.AT_RISK)
+        says = say("overview.risky", names=some(risky)) if risky else say("overview.running")
+        return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
     return Statement("served", "good", say("overview.running"), detail)
 
 
@@ -84,20 +85,6 @@ def without_quorum(seen: Seen) -> Statement:
     present, whole, needed = seen.votes
     detail = say("overview.no_quorum_detail", present=present, all=whole, needed=needed)
     return Statement("down", "bad", say("overview.no_quorum", node=seen.asked), detail, runbook="no-quorum")
-
-
-def _is_served(seen: Seen, service: Service) -> bool:
-    """Whether a server has clients of it. One that starts has none yet, and may start for minutes."""
-    if service.kind is ServiceKind.MIRROR and (copies := pair(seen, service.name)) is not None:
-        return any(
-            copy["serving"] for node, copy in copies.reports.items() if node == copies.primary or not copies.away
-        )
-    return any(cell.state == "serves" or cell.is_draining for cell in slabs(seen, service))
-
-
-def _is_stopped(seen: Seen, service: Service) -> bool:
-    """Whether people have stopped it on each server that has it: that is not a failure."""
-    return {cell.is_stopped for cell in slabs(seen, service) if cell.word} == {True}
 
 
 def _is_data_safe(seen: Seen) -> Statement:
@@ -176,6 +163,8 @@ def _may_one_fail(seen: Seen) -> Statement:
         for node, names in at_risk(seen).items():
             says = say("overview.at_risk", node=node, services=some(names))
             return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
+        if cause := next((one.why for one in seen.health.services if one.why), ""):
+            return Statement("copies1", "warn", say("overview.no_promise"), ended(seen.sentence(cause)))
         return Statement("copies2", "good", say("overview.any_may_fail"), say("overview.any_may_fail_detail"))
     present, _, needed = seen.votes
     if len(living) > 1:

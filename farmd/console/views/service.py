@@ -8,12 +8,13 @@ from typing import Any
 
 from farmd.console.fates import fates
 from farmd.console.seen import GONE, Seen, share
-from farmd.console.texts import moment, say, some
+from farmd.console.texts import ended, moment, say, some
 from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.copies import CopyPair, mirrors, pair, progress
 from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_repair, urgent
+from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
@@ -28,22 +29,26 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
-    return [_who(seen, service, cells), _data(seen, service), _next(seen, service)]
+    health = next(one for one in seen.health.services if one.name == service.name)
+    return [_who(seen, health, cells), _data(seen, service), _next(seen, service, health)]
 
 
-def _who(seen: Seen, service: Service, cells: dict[str, Slab]) -> Statement:
-    serving = [name for name, cell in cells.items() if cell.state == "serves"]
-    if not serving:
+def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
+    if not (serving := health.nodes):
         why = next((f"{name}: {cell.note or cell.word}." for name, cell in cells.items() if cell.word), "")
-        return Statement("down", "bad", say("module.serving_none"), why)
+        return Statement(
+            "down", "bad", say("module.serving_none"), ended(seen.sentence(health.why)) if health.why else why
+        )
     if len(serving) == 1:
-        module = seen.module(service.name, serving[0])
-        since = "" if module is None else say("module.since", at=moment(module["since"], seen.at))
-        return Statement("served", "good", say("module.serving_one", node=serving[0]), since)
-    detail = say("module.serving_detail") if seen.rules(service.name) else ""
-    if len(serving) == len(cells):
-        return Statement("served", "good", say("module.serving_all", n=len(cells)), detail)
-    says = say("module.serving_some", n=len(serving), all=len(cells))
+        module = seen.module(health.name, serving[0])
+        says = say("module.serving_one", node=serving[0] or seen.asked)
+        detail = "" if module is None else say("module.since", at=moment(module["since"], seen.at))
+    else:
+        key = "module.serving_all" if len(serving) == len(cells) else "module.serving_some"
+        says = say(key, n=len(serving), all=len(cells))
+        detail = say("module.serving_detail") if seen.rules(health.name) else ""
+    if health.state is ServiceState.AT_RISK:
+        return Statement("served", "warn", says, say("module.serving_at_risk", why=health.why))
     return Statement("served", "good", says, detail)
 
 
@@ -67,7 +72,7 @@ def _data(seen: Seen, service: Service) -> Statement:
     return Statement("copies1", "warn", say("module.data_alone"), detail)
 
 
-def _next(seen: Seen, service: Service) -> Statement:
+def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
     if (copies := pair(seen, service.name)) is not None and copies.silent:
         detail = say("module.starts_by_itself" if copies.newest_away else "nodepage.switch_on_detail")
         if service.kind is ServiceKind.MIRROR and not copies.primary:
@@ -84,6 +89,9 @@ def _next(seen: Seen, service: Service) -> Statement:
         if len(seen.living) == 1:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
         return Statement("next", "", say("nodepage.switch_on", node=some(lost)), detail)
+    for node, problem in seen.problems():
+        if problem["text"] == health.why:
+            return to_repair(seen, node, problem, service.href)
     detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, copies)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
 

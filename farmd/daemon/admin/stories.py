@@ -33,6 +33,7 @@ from farmd.findings.catalogue.admin import (
 )
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.findings.legacy import completed_story
+from farmd.findings.verdict import ServiceState, nodes_to_ask, verdict
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
 from farmd.model.storydata import BudgetPart, StoryData, StoryList, with_sentences
@@ -185,11 +186,25 @@ class Stories(Controller):
         moments.sort(key=lambda one: one.at_ms)
         return moments, {me, *answers}
 
-    async def _compose(self, draft: Draft, *, ask: bool = True) -> StoryData:
-        moments, heard = await self._gather(draft, ask=ask)
+    async def _verdict(self) -> tuple[list[str], str]:
+        """Return the services that are down, and the cluster's verdict in words."""
+        answers = await self._nodes.call_all("GET", "/v1/status", within_s=_ANSWER_S)
+        statuses = {name: one.data for name, one in answers.items() if isinstance(one, Answer)}
+        if (own := statuses.get(self._config.me.name)) is None:
+            return [], ""
+        health = verdict(own, {node: statuses.get(node, "") for node in nodes_to_ask(own)})
+        return health.named(ServiceState.DOWN), "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+
+    async def _compose(self, draft: Draft, *, ask: bool = True, earlier: StoryData | None = None) -> StoryData:
+        """Compose a story. One that replaces an `earlier` one keeps the verdict of that time."""
+        if ask and earlier is None:  # Both at once, because both may wait for a dead node.
+            (moments, heard), (down, words) = await asyncio.gather(self._gather(draft, ask=ask), self._verdict())
+        else:
+            moments, heard = await self._gather(draft, ask=ask)
+            down, words = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
-        said = compose(draft, moments)
+        said = compose(draft, moments, down)
         module = next((one for one in self._config.modules if one.name == draft.module), None)
         has_one_owner = module is not None and module.has_one_owner
         columns = [member.name for member in self._config.nodes]
@@ -210,6 +225,8 @@ class Stories(Controller):
             columns=columns,
             rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
             silent=[name for name in columns if name not in heard],
+            down=down,
+            verdict=words,
             codes=codes_of(draft, moments),
             departed="" if said.departure is None else said.departure.node,
             was_rebooted=said.departure is not None and said.departure.was_rebooted,
@@ -236,7 +253,7 @@ class Stories(Controller):
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
-                await asyncio.to_thread(self._keep, await self._compose(draft))
+                await asyncio.to_thread(self._keep, await self._compose(draft, earlier=story))
 
     async def _send(self, story: StoryData) -> bool:
         """Send the story by mail and webhooks. False if all of them failed."""

@@ -2,7 +2,7 @@
 """The short reasons of `farmd.findings.verdict`, whose details are in the status; and farmctl's errors with exit 3."""
 
 from farmd.base.errors import FarmError
-from farmd.findings.finding import error, refusal
+from farmd.findings.finding import error, refusal, warning
 
 
 class Unhealthy(FarmError):
@@ -28,7 +28,15 @@ NODE_UNATTENDED = NODE_UNAVAILABLE.variant(
     text="farmd does not run on {peer}, which keeps the clients of group {group}"
 )
 NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no server can serve all of group {group} ({why})")
-NOBODY_SERVES = NODE_UNAVAILABLE.variant(text="nobody serves {module}", runbook="no-primary")
+SERVICE_AT_RISK = warning(
+    "service-at-risk", "service {group} is at risk: {why}", "See `farmctl status`", runbook="node-unhealthy"
+)
+SERVICE_DOWN = error(
+    "service-down",
+    "service {group} is down{ports:? at {ports}}",
+    "See the problems in `farmctl status`, and `farmctl events`",
+    runbook="vip-silent",
+)
 
 # ---- a command of farmctl has found that something is not healthy ----
 

@@ -17,11 +17,12 @@ from farmd.cli.cluster.drain import leave, undrain
 from farmd.cli.module.commands import swap
 from farmd.cli.report.status import status
 from farmd.cli.session import Session
-from farmd.client import Answer
+from farmd.client import Answer, Client
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_GONE
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
+from farmd.findings.catalogue.modules import PEER_STOPPED
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY
 from tests.raising import raises_kind
 from tests.unit import fake_farmd, farms
@@ -39,6 +40,8 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[str | None, MagicMock]:
     """The client of each node. node3 is primary."""
     found: dict[str | None, MagicMock] = {node: MagicMock() for node in (None, "node2", "node3")}
     monkeypatch.setattr(Session, "client", lambda session: found[session.node])
+    monkeypatch.setattr("farmd.client.Client", lambda _, __, node: found[node])
+    found[None].other_statuses = Client().other_statuses
     config = replace(farms.config(), modules=(ModuleConfig("db", Path(), pair=PairConfig(("node2", "node3"), ())),))
     pairs = farm_status(config, farms.report(farms.view()), boot_ns(), LocalFacts(()))["pairs"]
     found[None].status.return_value = Answer(fake_farmd.farm_status() | {"pairs": pairs}, "node1", NOW, (), {})
@@ -48,19 +51,19 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[str | None, MagicMock]:
 
 
 def says(node: MagicMock, module: Any, *problems: dict[str, str]) -> None:
-    node.status.return_value.data = {"modules": [module], "problems": [*module_problems([module]), *problems]}
+    node.status.return_value.data = fake_farmd.farm_status() | {
+        "modules": [module],
+        "problems": [*module_problems([module]), *problems],
+    }
 
 
 def lines(capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_a_healthy_database_is_shown_and_other_problems_of_its_nodes_are_not(
-    nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
-) -> None:
-    says(nodes["node3"], PRIM, {"severity": "error", "text": "web is down", "next_step": "Start it", "module": "web"})
+def test_a_healthy_database_is_shown(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
     status(SESSION, check=True)
-    assert lines(capsys)[2:5] == [
+    assert lines(capsys)[6:9] == [
         "MODULE NODE MODE STATE SINCE CLIENTS TROUBLE",
         "db node2 mirror SECOND Ready 5s no -",
         "db node3 mirror PRIM Ready 5s yes -",
@@ -72,10 +75,10 @@ def test_a_stopped_standby_is_shown_once(
 ) -> None:
     text = "module db is stopped on node2, so it would not take over"
     says(nodes["node2"], STOPPED)
-    says(nodes["node3"], PRIM, {"severity": "error", "text": text, "next_step": "Start it", "module": "db"})
-    with raises_kind(CLUSTER_UNHEALTHY, cause=f"node2 says: {text}"):
+    says(nodes["node3"], PRIM, PEER_STOPPED(module="db", peer="node2").as_problem())
+    with raises_kind(CLUSTER_UNHEALTHY, cause=text):
         status(SESSION, check=True)
-    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! node2 says: {text} [standby-stopped]"]
+    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! {text} [standby-stopped]"]
 
 
 @pytest.mark.parametrize(("standby", "codes"), [(SECOND, []), (STOPPED, ["standby-stopped"])])
@@ -96,7 +99,7 @@ def test_what_a_person_must_decide_is_shown_with_its_server(
     nodes[None].status().data["members"][2]["state"] = "failed"
     status(SESSION)
     said = lines(capsys)
-    assert said[2:4] == ["!! node2 says: module db waits: node2's copy is old [module-waits]", "-> On node2: Run this"]
+    assert said[2:4] == ["!! module db waits: node2's copy is old [module-waits]", "-> On node2: Run this"]
     assert "db node3 mirror unknown - - - node3 is failed" in said
     nodes["node3"].status.assert_not_called()
 
@@ -143,7 +146,7 @@ def test_one_ready_brings_back_a_node_that_was_drained_and_has_left(
 
 def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock]) -> None:
     """A script would reboot the next server."""
-    nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[])
+    nodes[None].status.return_value.data.update(farm="", phase="left", pairs={}, members=[], rules=[])
     with raises_kind(CLUSTER_UNHEALTHY, cause=SELF_GONE().text):
         status(SESSION, check=True)
 

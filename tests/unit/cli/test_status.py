@@ -46,6 +46,9 @@ def test_a_healthy_farm_reads_like_this() -> None:
         """\
 farm web as node1 sees it (serving): healthy
 
+SERVICE  VERDICT  ON                      CAUSE
+default  served   node1, node2 and node3  -
+
   view      epoch 12, started 3m12s ago
   lease     valid, 0.41s left
   profile   exclusive
@@ -139,7 +142,7 @@ def test_several_groups_get_a_table_of_their_own() -> None:
         GroupShare(group="heavy", weight=50, effective_weight=50, buckets=4096, share=1.0)
     )
 
-    assert shown(status).split("\n\n")[2:4] == [
+    assert shown(status).split("\n\n")[3:5] == [
         "NODE   STATE  SINCE  CONNECTIONS  HEARD\nnode1  UP     3m12s            4  self",
         "GROUP    NODE   WEIGHT   SHARE\ndefault  node1     100   33.4%\nheavy    node1      50  100.0%",
     ]
@@ -151,7 +154,7 @@ def test_a_server_with_only_a_mirror_is_not_told_to_begin_a_cluster() -> None:
     assert "farmctl init" in shown(status)
 
     mirror = {"name": "m", "role": "waiting", "directory": "/srv", "why": "", "wanted": True, "serving": False}
-    assert "farmctl init" not in shown(cast(FarmStatus, {**status, "mirrors": [mirror]}))
+    assert "farmctl init" not in shown(cast(FarmStatus, {**status, "mirrors": [mirror | {"in_sync": False}]}))
 
 
 def test_a_removed_server_does_not_call_the_others_failed() -> None:
@@ -182,7 +185,8 @@ def test_colour_changes_no_letter_and_no_column() -> None:
 def test_a_node_without_a_view_is_not_healthy() -> None:
     status = farm_status()
     status["view"] = None
-    assert unhealthy(status) == ["the other nodes have not let this node in yet"]
+    status["lease"]["valid"] = False
+    assert unhealthy(status)[0] == "the other nodes have not let this node in yet"
     for each in status["members"]:
         each["state"] = MemberState.JOINING
     assert unhealthy(status)[0] == "the nodes have not agreed on who serves"
@@ -196,8 +200,8 @@ def test_a_farm_without_its_database_is_not_healthy() -> None:
     for each in status["members"]:
         each["groups"].append(share)
     for wanted, trouble, reasons in ((True, "", 1), (False, "stopped for good", 1), (False, "", 0)):
-        status["modules"] = [cast(ModuleData, {"name": "db", "wanted": wanted, "trouble": trouble})]
-        assert unhealthy(status) == ["nobody serves db"] * reasons
+        status["modules"] = [cast(ModuleData, {"name": "db", "state": "STOP", "wanted": wanted, "trouble": trouble})]
+        assert unhealthy(status) == ["service db is down"] * reasons
     status["modules"][0]["wanted"] = True
     status["members"][2]["groups"] = [GroupShare(group="db", weight=100, effective_weight=100, buckets=4096, share=1.0)]
     assert unhealthy(status) == []
@@ -251,6 +255,7 @@ def test_json_is_the_daemons_envelope_with_the_verdict(farm: Served) -> None:
 
     answer = json.loads(result.stdout)
     assert answer["kind"] == "FarmStatus"
+    assert [(one["name"], one["state"]) for one in answer["data"].pop("verdicts")] == [("default", "served")]
     assert answer["data"] == farm_status() | {"healthy": True, "unhealthy_because": []}
 
 

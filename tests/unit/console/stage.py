@@ -24,6 +24,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import BadRequest, Refused
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.probes import PROBE_UNANSWERED
 from farmd.model.answers import (
     CatalogueData,
     CheckData,
@@ -174,6 +175,13 @@ class Cluster:
                     if is_lost or group["group"] == "website":
                         group["share"] = 0.0 if is_lost else share
                         group["buckets"] = int(4096 * group["share"])
+
+
+def close_website(cluster: Cluster, *nodes: str) -> None:
+    """A firewall on these servers drops the website's clients, and all servers know it."""
+    closed = [PROBE_UNANSWERED(server=node, vip=_VIPS["website"], protocol="tcp", port=443) for node in nodes]
+    for status in cluster.said.values():
+        status["problems"] += [one.as_problem() for one in closed]
 
 
 def calm(_: Cluster) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.model.answers import ProblemData, ThirdVoteData
 from tests.unit.console.browsing import answers, words
-from tests.unit.console.stage import NODES, Cluster, Stage
+from tests.unit.console.stage import NODES, Cluster, Stage, close_website
 
 Read = Callable[[str], str]
 
@@ -177,6 +177,14 @@ def test_a_mirror_without_a_primary_does_not_count_as_running(cluster: Cluster, 
     cluster.have("node1", "shopdb", "mirror", "WAIT", "NotReady")
     without_module(cluster, "shopdb")
     assert answers(read("/"))[0] == "shopdb is down"
+
+
+def test_nobody_is_said_to_serve_behind_a_closed_firewall(cluster: Cluster, read: Read) -> None:
+    close_website(cluster, *NODES)
+    assert answers(read("/"))[0] == "website is down"
+    who, _, step = answers(read("/modules/website"))
+    assert who == "Nobody serves it"
+    assert step.startswith("node1 does not answer at 192.0.2.100")
 
 
 # ---- takeovers ----

@@ -83,7 +83,7 @@ def test_a_problem_leads_to_its_runbook_and_shows_commands_as_code(tmp_path):
     site.farm.current["problems"] = [{"severity": "error", "text": text, "next_step": step, "runbook": "disk-full"}]
     (page,) = pages(site, "/")
     assert "`" not in page
-    assert "<h2>website&#39;s <code>&lt;b&gt;</code> fails</h2>" in page
+    assert "<h2>node1 says: website&#39;s <code>&lt;b&gt;</code> fails</h2>" in page
     assert '<a href="/manual/vip-silent"><code>farmctl help vip-silent</code></a>' in page
     assert '<a href="/manual/disk-full">Runbook</a>' in page
 

@@ -117,6 +117,7 @@ def test_every_metric_is_shown_or_watched() -> None:
         "farm_healthy",
         "farm_phase",
         "farm_problem",
+        "farm_service_state",
         "farm_view_started",
         "farm_view_start_timestamp_seconds",
         "farm_views_started_total",

@@ -17,6 +17,7 @@ from farmd.findings.legacy import completed_story
 from farmd.model.storydata import past_of
 from farmd.stories.moments import utc_ms
 from tests.unit import farms
+from tests.unit.console.stage import Cluster, unsafe
 from tests.unit.stories.events import KILLED, event, hear
 
 ZERO_MS = utc_ms(event(0, 0, "")["at"])
@@ -236,3 +237,19 @@ def test_a_later_reboot_does_not_rewrite_a_story(node, went, came, has_gone_agai
     node.step(40_000, *(event(number, number * 9000, kind, member=1) for number, kind in enumerate(kinds, start=2)))
 
     assert (node.story("node1-1") == stored) is has_gone_again
+
+
+def test_no_takeover_is_reported_while_the_database_runs_nowhere(node):
+    unsafe(cluster := Cluster())
+    statuses = {name: MagicMock(spec=Answer, data=one) for name, one in cluster.said.items()}
+    node.peers.call_all.side_effect = lambda _, path, **__: statuses if path == "/v1/status" else {}
+    done = event(8, 10, "failover.done", detect_ns=5 * 10**8, agree_ns=0, program_ns=0)
+
+    node.step(5000, event(7, 0, "member.failed", member=1), done)
+
+    assert node.sent[0].startswith("node2 fell silent, and nobody served shopdb afterwards. Any other service went")
+    statuses.clear()
+    node.step(20_000, event(9, 20_000, "member.joined", member=1))
+    story = node.story("node1-7")
+    assert (story["text"], story["needs_help"]) == (node.sent[0], True), "the node's return does not change the past"
+    assert story["verdict"].startswith("not healthy: service shopdb is down")

@@ -211,6 +211,9 @@ class Server:
         self.starts = False
         self.got = 0
 
+    def other_statuses(self, _):
+        return {}
+
     def status(self) -> Any:
         return SimpleNamespace(data=farm_status())
 

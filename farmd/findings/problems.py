@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Merges the problems that several nodes report into one list. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from farmd.base.phrases import some_of, with_node_name
+from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
+from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.finding import Severity
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, ProblemData
+
+
+def merged_problems(statuses: Mapping[str, FarmStatus]) -> list[ProblemData]:
+    """Return the problems of all nodes, errors first. Those that differ only in their server stand once."""
+    reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
+    reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
+    of_peers = {one["text"] for _, one in reports if "node" in one or "peer" in one.get("values", ())}
+    equal: dict[str, list[tuple[str, str, ProblemData]]] = {}
+    for node, one in reports:
+        text = with_node_name(node, one["text"]) if len(statuses) > 1 else one["text"]
+        server = "" if text in of_peers else one.get("values", {}).get("server", node)
+        equal.setdefault(text.replace(server, ""), []).append((node, server, one | {"text": text}))
+    return [_as_one(each, len(statuses)) for each in equal.values()]
+
+
+def _problems_of(status: FarmStatus) -> Iterator[ProblemData]:
+    """Yield a node's problems. An unpublished deletion is an error: that node's clients miss the files."""
+    paths = (path for one in status.get("sync", ()) for path in one["paths"] if path["state"] == "current")
+    deleted = {path["path"] for path in paths if any(change["kind"] == "removed" for change in path["changes"])}
+    for one in status["problems"]:
+        is_deletion = SYNC_LOCAL_CHANGE.matches(one) and one["values"]["path"] in deleted
+        yield one | {"severity": Severity.ERROR} if is_deletion else one
+
+
+def _as_one(reports: list[tuple[str, str, ProblemData]], node_count: int) -> ProblemData:
+    """Word equal problems as one. Each report has the node that made it, and the server that it is about."""
+    nodes = sorted({node for node, _, _ in reports})
+    _, first, problem = min(reports, key=lambda report: report[1])
+    text = problem["text"]
+    step = problem["next_step"]
+    if first in text:
+        others = sorted({server for _, server, _ in reports} - {first})
+        text += f" (also on {some_of(others)})" if others else ""
+        if others and "server" in problem.get("values", ()):
+            step += f". Do the same on {some_of(others)}"
+    elif len(nodes) < node_count:
+        text = f"{some_of(nodes)} {'say' if nodes[1:] else 'says'}: {text}"
+    # The remedy of a split brain is for both servers. That of a module may mention its node without being for it.
+    says_where = SPLIT_BRAIN.matches(problem) or (nodes[0] in step and "module" not in problem)
+    if len(nodes) == 1 < node_count and step and not says_where:
+        step = f"On {nodes[0]}: {step}"
+    return problem | {"text": text, "next_step": step, "reported_by": nodes}

@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the nodes that answer the clients of each service. Pure.
+
+A service is a module, a group of rules without a module, or a mirror without one. The view says who gets the clients,
+and each node's own status says whether it answers them. A node that could not be asked is judged by the view alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.findings.catalogue.network import VIP_CLAIMED
+from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.unavailability import Unavailability
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, MemberData, ProblemData, RuleData
+
+_IN_VIEW = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED, MemberState.UNHEARD)
+
+
+@dataclass(frozen=True, slots=True)
+class Serving:
+    """Who answers the clients of one service. `nodes` is empty if nobody does, even at only one of its ports."""
+
+    name: str
+    nodes: Sequence[str]
+    is_stopped: bool
+    """People have stopped it everywhere."""
+    has_standby: bool = False
+    dead_ports: Sequence[str] = ()
+    """The ports at which no node answers, if others work."""
+
+
+def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Serving]:
+    """Yield each service, by name. `view` is the one of `statuses` whose members count."""
+    names = {one["name"] for status in statuses.values() for one in status.get("modules", ())}
+    names.update(view.get("pairs", ()), (rule["group"] for rule in view["rules"]))
+    mirrors = [(node, one) for node, status in statuses.items() for one in status.get("mirrors", ())]
+    for name in sorted(names.union(one["name"] for _, one in mirrors)):
+        if name in names:
+            yield _of_group(name, view, statuses)
+        else:
+            replicas = {node: one for node, one in mirrors if one["name"] == name and one["wanted"]}
+            usable = [node for node, one in replicas.items() if one["serving"]]
+            # A standby speaks for a primary that was not asked.
+            primaries = [node for node in usable if replicas[node]["role"] == "primary" or len(replicas) == 1]
+            yield Serving(name, primaries, not replicas, has_standby=len(usable) > 1)
+
+
+def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
+    """Return whether a problem is a failed probe of this rule."""
+    values = problem.get("values", {})
+    return "server" in values and all(values.get(key) == rule.get(key) for key in ("vip", "protocol", "port"))
+
+
+def _of_group(name: str, view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Serving:
+    modules = [one for status in statuses.values() for one in status.get("modules", ()) if one["name"] == name]
+    pair = view.get("pairs", {}).get(name)
+    members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
+    running = [one for one in members if _runs(name, one, view, statuses.get(one["name"]))]
+    rules = [rule for rule in view["rules"] if rule["group"] == name]
+    dead = [rule for rule in rules if not any(_answers(rule, one, view, statuses.get(one["name"])) for one in running)]
+    is_wanted = not modules or any(one["wanted"] or one["trouble"] for one in modules)
+    return Serving(
+        name,
+        nodes=[] if dead else [one["name"] for one in running],
+        is_stopped=not (is_wanted or (pair and any(one["state"] in SILENT for one in members))),
+        has_standby=any(one["state"] == "SECOND" for one in modules),
+        dead_ports=[] if dead == rules else list(dict.fromkeys(f"{one['ports']}/{one['protocol']}" for one in dead)),
+    )
+
+
+def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:
+    """Return whether a node gets the service's clients and runs its application."""
+    share = next((one for one in member["groups"] if one["group"] == name), None)
+    is_idle = (
+        share and view["view"] and (not share["buckets"] or share.get("hindrance") == Unavailability.NOT_WELL.word)
+    )
+    if is_idle or member["state"] not in _IN_VIEW:
+        return False
+    if own is None:
+        heard = [one["state"] not in SILENT for one in view["members"] if one["voter"]]
+        return view["lease"]["valid"] or 2 * sum(heard) > len(heard)
+    mirrors = (one for one in own.get("mirrors", ()) if one["name"] == name)
+    if not own["lease"]["valid"] or any(one["role"] == "primary" and not one["serving"] for one in mirrors):
+        return False
+    # After a restart of farmd, a module is ready but not `serving` until its first check has ended.
+    for module in own.get("modules", ()):
+        if module["name"] == name:
+            return module["state"] in ("UP", "PRIM", "ALONE") and (module["serving"] or module["readiness"] == "Ready")
+    return bool(share)
+
+
+def _answers(rule: RuleData, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:
+    """Return whether a node listens for a rule, and the probes of its peers get through."""
+    if any(is_about_rule(one, rule) and one["values"]["server"] == member["name"] for one in (own or view)["problems"]):
+        return False
+    if own is None or any(map(VIP_CLAIMED.matches, own["problems"])):  # That host takes only some clients.
+        shares = (one for one in member["groups"] if one["group"] == rule["group"])
+        return all(one.get("hindrance") != Unavailability.NO_LISTENER.word for one in shares)
+    return all(one["served"] for one in own.get("services", ()) if one["rule"] == rule["name"])

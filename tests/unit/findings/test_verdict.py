@@ -1,0 +1,66 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every node comes to the same verdict on a cluster with a module of each mode."""
+
+import pytest
+
+from farmd.findings.catalogue.members import NO_SPARE_VOTE
+from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.verdict import nodes_to_ask, verdict
+from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
+
+
+def judge(cluster):
+    """The verdict, and the states of the services that are not simply served."""
+    said = cluster.said
+    first, *others = (verdict(own, {node: said[node] for node in nodes_to_ask(own)}) for own in said.values())
+    assert all(one == first for one in others)
+    return first, {one.name: one.state for one in first.services if one.state != "served"}
+
+
+@pytest.mark.parametrize(
+    ("scene", "headline", "expected"),
+    [
+        ("calm", [], {}),
+        ("dead", ["node1 is failed"], {"shopdb": "at-risk"}),
+        ("unsafe", ["service shopdb is down"], {"shopdb": "down"}),
+        ("dark", ["this node has no lease"], dict.fromkeys(("nfs", "report-job", "shopdb", "website"), "down")),
+    ],
+)
+def test_the_headline_names_the_worst(scene, headline, expected):
+    SCENES[scene](cluster := Cluster())
+    health, states = judge(cluster)
+    assert ([one["text"] for one in health.reasons[:1]], states) == (headline, expected)
+
+
+@pytest.mark.parametrize(("closed", "state"), [(NODES[:2], "at-risk"), (NODES, "down")])
+def test_a_port_that_is_closed_on_several_nodes_is_one_problem(closed, state):
+    close_website(cluster := Cluster(), *closed)
+    health, states = judge(cluster)
+    (problem,) = health.problems
+    assert all(node in problem["text"] for node in closed)
+    assert states == {"website": state}
+
+
+@pytest.mark.parametrize(("kind", "state"), [("removed", "at-risk"), ("added", None)])
+def test_all_nodes_know_of_a_site_that_is_deleted_on_one(kind, state):
+    cluster = Cluster()
+    node2 = cluster.said["node2"]
+    node2["sync"] = [{"paths": [{"path": "/var/www", "state": "current", "changes": [{"name": "shop", "kind": kind}]}]}]
+    node2["problems"] = [SYNC_LOCAL_CHANGE(me="node2", path="/var/www", names=["shop"], cause="").as_problem()]
+    health, states = judge(cluster)
+    assert [one["text"] for one in health.problems] == ["/var/www was changed on node2 only: shop"]
+    assert (health.is_healthy, states.get("website"), states.get("shopdb")) == (not state, state, None)
+
+
+def test_without_a_spare_vote_everything_is_at_risk():
+    cluster = Cluster()
+    cluster.said["node1"]["problems"] = [NO_SPARE_VOTE(away=["witness"]).as_problem()]
+    health, states = judge(cluster)
+    assert (health.is_healthy, list(states.values())) == (False, ["at-risk"] * 4)
+
+
+def test_a_restart_of_farmd_is_no_outage():
+    cluster = Cluster()
+    assert verdict(cluster.said["node1"], {"node2": "it restarts"}).is_healthy
+    cluster.have("node2", "shopdb", "mirror", "PRIM", "Ready", serving=False)
+    assert judge(cluster)[1] == {}
