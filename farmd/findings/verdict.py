@@ -35,7 +35,7 @@ from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.finding import Finding, Severity
 from farmd.findings.problems import merged_problems
 from farmd.findings.serving import Serving, is_about_rule, serving
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.nodes import SILENT, MemberState, Quorum, Role
 from farmd.model.unavailability import MEANINGS, Unavailability
 
 if TYPE_CHECKING:
@@ -152,8 +152,9 @@ def _of_service(service: Serving, view: FarmStatus, faults: Sequence[ProblemData
     def is_affected(fault: ProblemData) -> bool:
         if "module" in fault:
             return fault["module"] == name
-        if "node" in fault:  # It is away. If its vote is missed, that is another fault.
-            return len(service.nodes) + service.has_standby < 2
+        if "node" in fault:  # A node that is away matters only if no other is spare.
+            lacks_vote = any(one["quorum"] == Quorum.LOST for one in view.get("if_fails", {}).values())
+            return lacks_vote or len(service.nodes) + service.has_standby < 2
         if probed := {rule["group"] for rule in view["rules"] if is_about_rule(fault, rule)}:
             return name in probed
         return not (SYNC_LOCAL_CHANGE.matches(fault) and name in view.get("pairs", ()))

@@ -6,6 +6,7 @@ import pytest
 from farmd.findings.catalogue.members import NO_SPARE_VOTE
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.verdict import nodes_to_ask, verdict
+from farmd.model.nodes import Quorum
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
 
 
@@ -57,6 +58,13 @@ def test_without_a_spare_vote_everything_is_at_risk():
     cluster.said["node1"]["problems"] = [NO_SPARE_VOTE(away=["witness"]).as_problem()]
     health, states = judge(cluster)
     assert (health.is_healthy, list(states.values())) == (False, ["at-risk"] * 4)
+
+
+def test_a_dead_node_puts_everything_at_risk_if_the_next_would_take_the_quorum():
+    SCENES["dead"](cluster := Cluster())
+    for status in cluster.said.values():
+        status["if_fails"] = {"node2": {"quorum": Quorum.LOST, "unserved": []}}
+    assert list(judge(cluster)[1].values()) == ["at-risk"] * 4
 
 
 def test_a_restart_of_farmd_is_no_outage():
