@@ -124,7 +124,8 @@ def run(module: str, *arguments: str, timeout_s: float, **options: Any) -> subpr
 
 
 def _read_at_start(environment: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in environment.items() if name.startswith(("PYTHON", "LD_", "MALLOC_"))}
+    prefixes = ("PYTHON", "LD_", "MALLOC_")
+    return {name: value for name, value in environment.items() if value and name.startswith(prefixes)}
 
 
 def _server(module: str) -> socket.socket:

@@ -7,6 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.mirror.support.scratch import scratch, tmp_path
+
+__all__ = ["pair", "scratch", "tmp_path"]
+
 
 @pytest.fixture
 def pair(tmp_path: Path) -> tuple[Path, Path]:

@@ -13,6 +13,8 @@ import pytest
 from farmd.trees.checksum import Options, PassMode, Reads
 from tests.checksum.rig import run
 
+pytestmark = pytest.mark.root
+
 # With real-time priority on the verify's only core, this runs as soon as the file was opened (0x20 is IN_OPEN).
 _REMOVES = """
 import contextlib, ctypes, os, sys

@@ -20,6 +20,7 @@ from farmd.mirror.datapath.copy_state import UNTRUSTED
 from farmd.mirror.datapath.directories import cover_all
 from farmd.mirror.datapath.flag_file import FlagFile
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.pair import stop
 from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
@@ -46,10 +47,10 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
             _keep_busy(one)
             with pytest.raises(OSError, match=r"error|not connected"):
                 os.pwrite(fd, b"b" * 4096, 4096)
-        two.wait("primary", lambda status: status["role"] == "primary", 20)
+        two.wait("primary", lambda status: status["role"] == "primary")
         assert (two.wal / "log").read_bytes()[:4096] == b"a" * 4096
 
-        one.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"], 10)
+        one.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"])
         one.ctl("stop")
         assert one.wal_disk is not None
         one.wal_disk.unmount()
@@ -63,8 +64,8 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         one, two = nodes.nodes
         begin(nodes)
         run("xfs_io", "-x", "-c", "shutdown", one.second)
-        two.wait("primary", lambda status: status["role"] == "primary", 8)
-        trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"], 30)["trouble"]
+        two.wait("primary", lambda status: status["role"] == "primary", 20)  # Before a checkpoint would notice it.
+        trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"])["trouble"]
         assert "A disk of the receiving server has failed" in trouble
         two.ctl("stop")
         why = one.wait("alone", lambda status: status["role"] == "waiting" and not status["peer"]["connected"])["why"]
@@ -76,11 +77,11 @@ def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> No
         one, two = nodes.nodes
         begin(nodes)
         one.ctl("demote")
-        one.wait("free to choose", lambda status: "promote either node" in status["why"], 20)
+        one.wait("free to choose", lambda status: "promote either node" in status["why"])
         run("xfs_io", "-x", "-c", "shutdown", two.second)
-        why = one.wait(
-            "told of it", lambda status: "the copy of the peer (10.93.0.2) cannot serve" in status["why"], 20
-        )["why"]
+        why = one.wait("told of it", lambda status: "the copy of the peer (10.93.0.2) cannot serve" in status["why"])[
+            "why"
+        ]
         assert "promote this node" in why
         one.ctl("promote")
 
@@ -122,7 +123,7 @@ def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_nod
         why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
         assert "promote this node" not in why
         assert "`farmctl promote m` on the peer (10.93.0.2)" in why
-        why = two.wait("free", lambda status: status["peer"]["connected"] and status["has_snapshot"], 20)["why"]
+        why = two.wait("free", lambda status: status["peer"]["connected"] and status["has_snapshot"])["why"]
         assert "its disk failed" not in why
         assert "--accept stale" in two.refused("promote")
         two.ctl("promote", "--accept", "stale")
@@ -133,7 +134,7 @@ def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_nod
         one.wal_disk.unmount()
         one.wal_disk.mount()
         one.ctl("start")
-        one.wait("naming the way back", lambda status: "--give-up" in status["why"], 20)
+        one.wait("naming the way back", lambda status: "--give-up" in status["why"])
         one.ctl("resync", "--give-up")
         equal(nodes, two)
 
@@ -156,9 +157,8 @@ def _stop_behind_mkdir(pid: int) -> None:
     mkdirat = {"x86_64": "258", "aarch64": "34"}[os.uname().machine]
 
     def is_caught() -> bool:
-        os.kill(pid, signal.SIGSTOP)
+        stop(pid)
         threads = list(Path(f"/proc/{pid}/task").iterdir())
-        until("it has stopped", lambda: all(") T " in (each / "stat").read_text() for each in threads))
         if any((each / "syscall").read_text().split()[0] == mkdirat for each in threads):
             return True
         os.kill(pid, signal.SIGCONT)
@@ -186,7 +186,7 @@ def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() ->
         run("xfs_io", "-x", "-c", "shutdown", one.second)
         _keep_busy(one)
         os.kill(data_path, signal.SIGCONT)
-        two.wait("primary", lambda status: status["role"] == "primary", 20)
+        two.wait("primary", lambda status: status["role"] == "primary")
         assert (two.wal / "before").read_bytes() == b"good"
 
 
@@ -196,7 +196,7 @@ def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() 
         two = nodes.two
         begin(nodes)
         run("umount", "-l", two.backing)
-        two.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"], 10)
+        two.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"])
         two.ctl("stop")
         two.ctl("start")
         equal(nodes)
@@ -216,7 +216,7 @@ def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> N
         (one.data / "table").rename(one.data / "other")  # Then the log names all of the file.
         (one.data / "other").rename(one.data / "table")
         two.ctl("start")
-        one.wait_in_sync(30)
+        one.wait_in_sync()
         assert (two.data / "table").read_bytes() == data
         equal(nodes, one)
 
@@ -237,7 +237,7 @@ def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(ch
         for size in {"hole": (65_536, 70_000), "shrinks": (69_800,), "grows": (200_000,)}.get(change, ()):
             os.truncate(one.data / "table", size)
         two.ctl("start")
-        one.wait_in_sync(40)
+        one.wait_in_sync()
         equal(nodes, one)
 
 
@@ -280,7 +280,7 @@ def test_a_target_names_the_error_of_its_disk() -> None:
         write(one.wal / "before", b"good")
         run("xfs_io", "-x", "-c", "shutdown", two.second)
         write(one.wal / "after", b"alone")
-        status = two.wait("naming it", lambda status: "failed on this node's disk" in status["trouble"], 20)
+        status = two.wait("naming it", lambda status: "failed on this node's disk" in status["trouble"])
         assert "Input/output error" in status["trouble"]
         assert status["has_disk_trouble"]
 
@@ -295,6 +295,6 @@ def test_a_read_only_target_does_not_cut_the_pause_between_resyncs_short() -> No
         begin(nodes)
         run("mount", "-o", "remount,ro", two.second)
         write(one.wal / "after", b"alone")
-        one.wait("pausing for longer than `peer_timeout_s`", has_paused, 40)
+        one.wait("pausing for longer than `peer_timeout_s`", has_paused)
         run("mount", "-o", "remount,rw", two.second)
         equal(nodes, one)

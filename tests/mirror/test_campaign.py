@@ -21,7 +21,8 @@ from tests.promises import BrokenPromise, never
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 
 KILLS = int(os.environ.get("FARMD_MIRROR_KILLS", "2"))
-"""Under each database. SQLite and PostgreSQL meet every kind of kill at least once."""
+"""Under each database."""
+MEET_EVERY_KIND = ("sqlite", "postgresql")
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 
 
@@ -33,18 +34,37 @@ def run(part: Part, control: bool = False) -> Tally:
     return part.tally
 
 
-@pytest.mark.parametrize("database", DATABASES)
-@pytest.mark.rotates(2)
-def test_no_acknowledged_commit_is_lost(database: str) -> None:
-    least = len(KINDS) if database in ("sqlite", "postgresql") else 0
-    tally = run(Part(1, database, max(KILLS, least), SEED))
-    assert len(tally.kills) >= least, f"seed {SEED}: not every kind was met: {tally.kills}"
+@pytest.fixture(autouse=True)
+def _on_the_machines_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What a failed part keeps must outlive the run."""
+    monkeypatch.delenv("TMPDIR")
+
+
+def loses_nothing(part: Part) -> Tally:
+    tally = run(part)
     assert tally.acknowledged > 0
     never(tally.lost or tally.gaps, f"seed {SEED}: {tally} has lost commits or gaps")
+    return tally
 
 
+@pytest.mark.parametrize("database", MEET_EVERY_KIND)
+@pytest.mark.parametrize("quarter", range(4))
+@pytest.mark.rotates(1, by="quarter")
+def test_no_kind_of_kill_loses_an_acknowledged_commit(database: str, quarter: int) -> None:
+    first = (quarter + 2 * MEET_EVERY_KIND.index(database)) % 4  # In one run, the two meet different kinds.
+    kinds = tuple(KINDS)[first::4]
+    assert set(loses_nothing(Part(1, database, max(KILLS, len(kinds)), SEED, kinds)).kills) == set(kinds)
+
+
+@pytest.mark.parametrize("database", [name for name in DATABASES if name not in MEET_EVERY_KIND])
+@pytest.mark.rotates(1)
+def test_no_other_database_loses_an_acknowledged_commit(database: str) -> None:
+    loses_nothing(Part(1, database, KILLS, SEED))
+
+
+@pytest.mark.rotates(1, group="controls")
 def test_commits_are_lost_when_fsync_does_not_wait() -> None:
-    """Otherwise the test above could not see any loss."""
+    """Otherwise the tests above could not see any loss."""
     assert run(Part(1, "sqlite", 2, SEED), control=True).lost > 0
 
 
@@ -57,8 +77,8 @@ if "tests.mirror.support.killing" in sys.orig_argv:
 """
 
 
+@pytest.mark.rotates(1, group="controls")
 def test_a_lost_commit_is_counted_and_is_a_broken_promise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After any other failure `make mirror` runs the test again, and a second run seldom loses the commit again."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
     part = Part(1, "sqlite", 1, SEED)
     with mutated(tmp_path, FORGETS_A_ROW), pytest.raises(BrokenPromise, match="commits are lost"):

@@ -27,6 +27,7 @@ from farmd.mirror.datapath.removal import remove
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
+from tests import forkserver
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import unmount
 from tests.mirror.support.writing import until
@@ -36,14 +37,13 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 def _cover(node: MirrorNode, code: int = 0) -> str:
     """`farmctl mirror cover`, which needs no farmd."""
-    words = [sys.executable, "-m", "farmd.cli", "mirror", "cover", "--state", str(node.state)]
-    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    done = forkserver.run("farmd.cli", "mirror", "cover", "--state", str(node.state), timeout_s=120)
     assert done.returncode == code, done.stderr
     return done.stderr
 
 
 def _below(place: Path, words: str, uncover: str = "umount {}") -> subprocess.Popen[bytes]:
-    """A shell that takes the cover off `place`, and then works there: at once, as the agent covers it again."""
+    """A shell that takes the cover off `place`, and then works there. An agent would cover it again."""
     return subprocess.Popen(["sh", "-c", f"{uncover.format(place)}; cd {place}; {words}"])
 
 
@@ -104,10 +104,10 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
             one.ctl("start", code=1)
         _cover(one)
         one.ctl("start")
-        status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"], 20)
+        status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"])
         assert "mirror.uncovered" in {event["type"] for event in status["events"]}
         nodes.two.wait(
-            "asking, too", lambda status: "Promote the peer (10.93.0.1) to keep what they wrote" in status["why"], 20
+            "asking, too", lambda status: "Promote the peer (10.93.0.1) to keep what they wrote" in status["why"]
         )
 
         assert "would be lost" in nodes.two.ctl("promote", code=8)["stderr"]
@@ -117,7 +117,7 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
         assert [(node.data / "table").read_text() for node in nodes.nodes] == [rows, rows]
         nodes.nodes[chosen].ctl("demote")
         for node in nodes.nodes:
-            node.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+            node.wait("without doubt", lambda status: "promote either node" in status["why"])
 
 
 def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> None:
@@ -137,7 +137,7 @@ def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> No
         finally:
             settings.write_text(right)
         one.ctl("start")
-        one.wait("without doubt", lambda status: "promote either node" in status["why"], 20)
+        one.wait("without doubt", lambda status: "promote either node" in status["why"])
 
 
 @pytest.mark.parametrize("fault", ["no settings", "no directory"])
@@ -159,7 +159,7 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
         _cover(one)  # as its error advises; now the start finds the directory covered
         one.ctl("start")
         for node in nodes.nodes:
-            node.wait("asking", lambda status: "to keep what they wrote" in status["why"], 20)
+            node.wait("asking", lambda status: "to keep what they wrote" in status["why"])
         one.ctl("promote")
         equal(nodes)
         assert (nodes.two.data / "table").exists()
@@ -205,7 +205,7 @@ def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
         one.ctl("stop")
         _boot(one)
         one.ctl("start")
-        two.wait("without a doubt", lambda status: "promote either node" in status["why"], 20)
+        two.wait("without a doubt", lambda status: "promote either node" in status["why"])
         two.ctl("promote")
         equal(nodes)
 
@@ -220,7 +220,7 @@ def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_
         if reboots:
             _boot(one)
         one.ctl("start")
-        two.wait("told of it", lambda status: "to keep what they wrote" in status["why"], 20)
+        two.wait("told of it", lambda status: "to keep what they wrote" in status["why"])
         assert "would be lost" in two.refused("promote")
         one.ctl("promote")
         equal(nodes)
@@ -309,13 +309,14 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
         one, two = nodes.nodes
         begin(nodes)
         for place in one.places.values():
-            subprocess.run(["umount", str(place)], check=True)
-            with pytest.raises(OSError, match="Read-only"):
-                (place / "file").write_text("into the backing directory")
+            with one.paused():
+                subprocess.run(["umount", str(place)], check=True)
+                with pytest.raises(OSError, match="Read-only"):
+                    (place / "file").write_text("into the backing directory")
         one.wait("mounted again", lambda _: all(is_ours(place) for place in one.places.values()))
         (one.wal / "file").write_text("x")
         assert (two.wal / "file").read_text() == "x"
-        assert "mirror.mounted-again" in {event["type"] for event in one.status()["events"]}
+        one.wait("telling of it", lambda status: "mirror.mounted-again" in {each["type"] for each in status["events"]})
 
 
 def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() -> None:
@@ -323,8 +324,9 @@ def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() 
         two, place = nodes.two, nodes.two.places["data"]
         begin(nodes)
         resync = nodes.one.status()["last_resync"]
-        subprocess.run(["sh", "-c", f"cd {place}; mount -o remount,rw {place}; touch stray"], check=True)
-        two.wait("aware of it", lambda status: any("writable" in each["text"] for each in status["events"]), 10)
+        with two.paused():
+            subprocess.run(["sh", "-c", f"cd {place}; mount -o remount,rw {place}; touch stray"], check=True)
+        two.wait("aware of it", lambda status: any("writable" in each["text"] for each in status["events"]))
         assert [each.name for each in place.iterdir()] == [NOTICE]
         with pytest.raises(OSError, match="Read-only"):
             (place / "table").touch()
@@ -341,7 +343,8 @@ def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> 
     """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:
         begin(nodes)
-        _below(nodes.two.places["data"], "echo into the backing directory >wrong").wait()
+        with nodes.two.paused():
+            _below(nodes.two.places["data"], "echo into the backing directory >wrong").wait()
         nodes.two.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
         equal(nodes)
 
@@ -361,8 +364,9 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         (place / "table").write_text("rows")
         assert (place / "table").read_text() == "rows"
         uncover = uncover.format(place, backing=one.backing)
-        _below(place, "printf 'an old backup' >table", uncover).wait()
-        status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"], 20)
+        with one.paused():
+            _below(place, "printf 'an old backup' >table", uncover).wait()
+        status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"])
         assert status["role"] != "primary"
         one.wait("connected again", lambda status: "promote the other node, or fix" in status["trouble"])
         one.wait("warning", lambda status: "Promoting the other node discards" in status["trouble"])
@@ -391,9 +395,10 @@ def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path:
         begin(nodes)
         place = one.places["data"]
         with (place / "table").open("w"):
-            _below(place, "true", "umount -l {0}; umount {0}").wait()
+            with one.paused():
+                _below(place, "true", "umount -l {0}; umount {0}").wait()
             # Not by `trouble`: if the slow mount ends first, the node steps down because the path has changed.
-            one.wait("told of it", lambda status: "mirror.uncovered" in [each["type"] for each in status["events"]], 20)
+            one.wait("told of it", lambda status: "mirror.uncovered" in [each["type"] for each in status["events"]])
             one.wait("unmounted", lambda status: not status["data_path_pid"])
             nodes.two.ctl("promote", "--accept", "stale")
             one.wait_in_sync()
@@ -417,7 +422,10 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
         place = two.places["data"]
         # "It is not mounted?"
         mount = f"mount --bind {two.backing} {{}}"
-        with _below(place, "while date >>rows; do sleep 0.02; done", mount) as program:
+        with two.paused():
+            program = _below(place, "while date >>rows; do sleep 0.02; done", mount)
+            until("it writes", (two.backing / "rows").exists)
+        with program:
             try:
                 name = f"sh (pid {program.pid})"
                 two.wait("told of it", lambda status: name in status["why"])
@@ -448,9 +456,10 @@ def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out
         begin(nodes)
         old, new = two.places["wal"].parent, two.second / "renamed"
         made = {"nothing": "true", "a link": f"ln -s {new} {old}", "an empty folder": f"mkdir -p {old}/wal"}[instead]
-        subprocess.run(["sh", "-c", f"mv {old} {new} && {made}"], check=True)
+        with two.paused():
+            subprocess.run(["sh", "-c", f"mv {old} {new} && {made}"], check=True)
         try:
-            why = two.wait("told of it", lambda status: status["barred"] and not status["in_sync"], 10)["why"]
+            why = two.wait("told of it", lambda status: status["barred"] and not status["in_sync"])["why"]
             assert f"a folder above it was renamed, and it is at {new}/wal now" in why
             assert "its old name" in why
             assert "was renamed" in two.refused("promote")
@@ -471,7 +480,7 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
         old, new = one.places["wal"].parent, one.second / "renamed"
         old.rename(new)
         try:
-            one.wait("told of it", lambda status: "was renamed" in status["why"] and status["role"] != "primary", 10)
+            one.wait("told of it", lambda status: "was renamed" in status["why"] and status["role"] != "primary")
         finally:
             new.rename(old)
         one.wait("mended", lambda status: not status["barred"])
@@ -493,7 +502,7 @@ def test_an_empty_directory_at_the_old_path_of_a_primarys_is_left_alone() -> Non
         try:
             place.mkdir(parents=True)
             where = f"it is at {new}/wal now"
-            one.wait("told of it", lambda status: where in status["why"] and status["role"] != "primary", 10)
+            one.wait("told of it", lambda status: where in status["why"] and status["role"] != "primary")
             assert where in one.refused("promote")
             until("no dead mount stays", lambda: is_covered(new / "wal"))
             one.ctl("stop")
@@ -532,7 +541,7 @@ def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: 
                 (place / "new").write_text("rows")
                 if node is one:
                     assert f"mounted over {over}," in one.refused("swap")
-                status = node.wait("told of it", lambda status: status["barred"] and status["role"] == "waiting", 5)
+                status = node.wait("told of it", lambda status: status["barred"] and status["role"] == "waiting")
                 assert not status["in_sync"]
                 assert f"`umount {over}`" in status["why"]
                 assert f"mounted over {over}," in node.refused("promote")
@@ -576,7 +585,7 @@ def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
             file.flush()
             os.fsync(file.fileno())
         with _other_disk(place):
-            one.wait("told of it", lambda status: status["barred"] and status["data_path_pid"] is None, 10)
+            one.wait("told of it", lambda status: status["barred"] and status["data_path_pid"] is None)
         one.wait("mended", lambda status: not status["barred"])
         assert is_covered(place)
         one.ctl("promote")

@@ -17,6 +17,7 @@ from farmd.base.files.durable import sync_folder
 from farmd.mirror.datapath.kernel_mounts import is_ours
 from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.operations import Actor, Planner, name_fd, prepare
+from tests.mirror.support.pair import stop
 from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -161,8 +162,9 @@ def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
         away = place.with_name("away")
         two.wait_in_sync()
         one.ctl("demote")
-        subprocess.run(["umount", "-l", str(place)], check=True)  # its cover
-        place.rename(away)
+        with one.paused():
+            subprocess.run(["umount", "-l", str(place)], check=True)  # its cover
+            place.rename(away)
         said = str(one.ctl("promote", code=8)["stderr"])
         assert str(place) in said
         assert _mounted(one)[0] is False
@@ -215,6 +217,8 @@ def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> No
         inside = [os.open(path, os.O_PATH | os.O_DIRECTORY) for path in one.directories]
         assert all(_writable(fd) for fd in inside)
         chosen = {"agent": pids[:1], "data path": [data_path], "both": pids}[who]
+        for pid in chosen:
+            stop(pid)  # Else one could clean up behind the other.
         for pid in chosen:
             os.kill(pid, signal.SIGKILL)
         end = time.monotonic() + DEADLINE_S

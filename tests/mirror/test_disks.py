@@ -70,7 +70,8 @@ def test_a_copy_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> N
             assert not writer.is_alive(), "the primary does not go on alone"
             end = time.monotonic() + 4
             while time.monotonic() < end:
-                assert not nodes.one.status()["in_sync"]
+                assert not nodes.one.api().mirror("m").data["in_sync"]
+                time.sleep(0.05)
         nodes.one.wait_in_sync()
         nodes.two.wait_in_sync()
         assert (nodes.one.data / "table").read_bytes() == TABLE
@@ -96,6 +97,7 @@ def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str)
     with TwoNodes("eif", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
         begin(nodes)
+        one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         lose_a_write(one.data / "table", two)
         if how == "receiver killed":
@@ -118,6 +120,7 @@ def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None
     with TwoNodes("eig", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
         begin(nodes)
+        one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         lose_a_write(one.data / "table", two)
         one.kill()
@@ -129,6 +132,7 @@ def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> N
     with TwoNodes("eia", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
         begin(nodes)
+        one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         two.ctl("stop")
         lose_a_write(one.data / "table", one)
@@ -144,7 +148,7 @@ def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> N
         if status["role"] == "primary":
             one.ctl("swap")
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
-        assert not one.wait_in_sync()["trouble"]
+        one.wait("well", lambda status: status["in_sync"] and not status["trouble"])
         assert on_disk(one.data / "table") == TABLE
 
 
@@ -152,6 +156,7 @@ def test_verify_sees_what_the_disk_has() -> None:
     """The page cache of the secondary is right, its disk is not, and nobody has asked it to sync."""
     with TwoNodes("eiv", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
         begin(nodes)
+        nodes.one.wait_for_empty_log()  # That checkpoint must not sync the table.
         (nodes.one.data / "table").write_bytes(TABLE)
         with sick(nodes.two):
             assert nodes.two.disk is not None
@@ -196,10 +201,10 @@ def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
         begin(nodes)
         for node in nodes.nodes:
             subprocess.run(["mount", "-o", "remount,ro", node.second], check=True)
-        one.wait("told of the peer", lambda status: "cannot take over" in status["trouble"], 20)
+        one.wait("told of the peer", lambda status: "cannot take over" in status["trouble"])
         with pytest.raises(OSError, match="Read-only"):
             (one.wal / "new").mkdir()
-        one.wait("staying", lambda status: "stays primary" in str(status["events"]), 10)
+        one.wait("staying", lambda status: "stays primary" in str(status["events"]))
         assert one.status()["role"] == "primary"
 
         for node in nodes.nodes:
@@ -215,6 +220,7 @@ def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> Non
     with TwoNodes("eid", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
         begin(nodes)
+        one.wait_for_empty_log()  # That checkpoint must not sync the table.
         (one.data / "table").write_bytes(TABLE)
         with sick(two):
             one.kill()
@@ -310,12 +316,12 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
         write(one.wal / "file", b"x")
         assert "room" not in one.wait("told of it", lambda status: "the resync failed" in status["trouble"])["trouble"]
         follow(two, two.status()["trouble"])
-        assert not two.wait_in_sync()["trouble"]
+        two.wait("well", lambda status: status["in_sync"] and not status["trouble"])
         assert (two.wal / "file").read_bytes() == b"x"
         two.ctl("stop")
         two.ctl("start")
         write(one.wal / "file", b"y")
-        assert not two.wait_in_sync()["trouble"]
+        two.wait("well", lambda status: status["in_sync"] and not status["trouble"])
         assert (two.wal / "file").read_bytes() == b"y"
 
 
@@ -327,12 +333,12 @@ def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_ou
         subprocess.run(["mount", "-o", "remount,bind,ro", two.second], check=True)
         two.ctl("stop")
         two.ctl("start")
-        two.wait("troubled", lambda status: status["has_disk_trouble"], 10)
-        one.wait("told of it", lambda status: "takes no changes" in status["trouble"], 10)
+        two.wait("troubled", lambda status: status["has_disk_trouble"])
+        one.wait("told of it", lambda status: "takes no changes" in status["trouble"])
         one.refused("swap")
         follow(two, two.status()["trouble"])
-        assert not two.wait_in_sync()["trouble"]
-        one.wait("content", lambda status: status["in_sync"] and not status["trouble"], 10)
+        two.wait("well", lambda status: status["in_sync"] and not status["trouble"])
+        one.wait("content", lambda status: status["in_sync"] and not status["trouble"])
         one.ctl("swap")
         write(two.wal / "file", b"x")
 
@@ -346,10 +352,10 @@ def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
         subprocess.run(["umount", place], check=True)
         subprocess.run(["mount", "--bind", "-o", "ro", place, place], check=True)
         two.ctl("start")
-        advice = two.wait("troubled", lambda status: status["has_disk_trouble"], 10)["trouble"]
+        advice = two.wait("troubled", lambda status: status["has_disk_trouble"])["trouble"]
         follow(two, advice)
         write(one.wal / "file", b"x")
-        assert not two.wait_in_sync()["trouble"]
+        two.wait("well", lambda status: status["in_sync"] and not status["trouble"])
         assert (two.wal / "file").read_bytes() == b"x"
 
 
@@ -360,14 +366,14 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
         subprocess.run(["mount", "-o", "remount,ro", nodes.two.second], check=True)
         assert nodes.two.ctl("status", "--check", code=3)["in_sync"]
 
-        trouble = nodes.one.wait("told of it", lambda status: status["has_disk_trouble"], 10)["trouble"]
+        trouble = nodes.one.wait("told of it", lambda status: status["has_disk_trouble"])["trouble"]
         assert "the file system of the peer (10.93.0.2) takes no changes" in trouble
         assert "`farmctl mirror status m` there" in trouble
         subprocess.run(["mount", "-o", "remount,rw", nodes.two.second], check=True)
-        nodes.one.wait("content", lambda status: not status["trouble"], 10)
+        nodes.one.wait("content", lambda status: not status["trouble"])
 
 
-def test_no_swap_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
+def test_no_swap_or_promotion_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
     with TwoNodes("erw", second="tmpfs") as nodes:
         one, two = nodes.nodes
         begin(nodes)
@@ -375,6 +381,9 @@ def test_no_swap_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
         assert "takes no changes" in " ".join(one.refused("swap").split())
         assert one.status()["role"] == "primary"
         assert "may be promoted" not in two.status()["why"]
+        said = " ".join(two.refused("promote").split())
+        assert "the peer (10.93.0.1) is primary" in said
+        assert "promote the other node" not in said
         subprocess.run(["mount", "-o", "remount,rw", two.second], check=True)
         one.ctl("swap")
 
@@ -402,15 +411,6 @@ def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> Non
         device = Path(top(two.second).source).name
         Path(f"/sys/fs/ext4/{device}/trigger_fs_error").write_text("a test")
         assert "read-only" in two.status()["trouble"]
-
-
-def test_promote_on_a_read_only_disk_says_that_the_peer_is_primary() -> None:
-    with TwoNodes("erp", second="tmpfs") as nodes:
-        begin(nodes)
-        subprocess.run(["mount", "-o", "remount,ro", nodes.two.second], check=True)
-        said = " ".join(nodes.two.refused("promote").split())
-        assert "the peer (10.93.0.1) is primary" in said
-        assert "promote the other node" not in said
 
 
 def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:

@@ -26,7 +26,7 @@ from farmd.trees import beneath
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.operations import Actor, Planner, prepare
-from tests.mirror.support.pair import DEADLINE_S, MIRROR, connected
+from tests.mirror.support.pair import DEADLINE_S, MIRROR, connected, stop
 from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
@@ -275,7 +275,7 @@ def test_a_name_that_became_one_of_another_file_with_several(pair: LogPair, cras
 
 @pytest.mark.parametrize("crash", [False, True])
 @pytest.mark.parametrize("much", [False, True])
-def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, crash: bool, much: bool) -> None:
+def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, scratch: Path, crash: bool, much: bool) -> None:
     """The kernel need not know the name that it has left. `much`: the first round is beside applications."""
     path = pair.mount / "sub" / "file"
     path.parent.mkdir()
@@ -288,8 +288,8 @@ def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, crash: bool,
     path.unlink()
     if much:
         (pair.mount / "much").write_bytes(os.urandom(40 << 20))
-    os.sync()
-    Path("/proc/sys/vm/drop_caches").write_text("2")
+    for point in (pair.mount, scratch):  # The kernel forgets the names that nobody uses.
+        subprocess.run(["mount", "-i", "-o", "remount", "none", point], check=True)
     if crash:
         pair.kill_primary()
         pair.start()
@@ -496,7 +496,7 @@ def test_a_failback_that_is_cut_is_done_again(who: str) -> None:
 
 def _stop(pair: LogPair) -> None:
     """The target falls silent, and its connections stand: as a server that hangs, or a cable that was pulled."""
-    pair.pair.secondary.process.send_signal(signal.SIGSTOP)
+    stop(pair.pair.secondary.process.pid)
 
 
 def test_a_silent_target_does_not_hold_changes_back() -> None:

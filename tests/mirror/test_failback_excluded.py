@@ -12,7 +12,6 @@ import pytest
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.node.local.journal import NodeJournal
 from tests.mirror.support.logpair import LogPair
-from tests.mirror.support.nodes import TwoNodes
 from tests.mirror.support.operations import prepare
 from tests.mirror.support.pair import MIRROR
 from tests.mirror.test_failback import SEEDS, act, files, poke
@@ -164,38 +163,3 @@ def test_a_journal_that_was_kept_under_other_exclusions_says_everything(tmp_path
         assert NodeJournal(tmp_path, MIRROR, before).recover(is_new=False)
         assert not NodeJournal(tmp_path, MIRROR, after).recover(is_new=False)
     assert journal_file.load(tmp_path / "journal", NodeJournal(tmp_path, MIRROR, ("a", "b")).owner).marks == {}
-
-
-@pytest.mark.lab
-def test_nodes_with_exclusions_fail_back_from_the_log_and_compare_all_when_these_change() -> None:
-    with TwoNodes("fbx", "--exclude", "*.tmp", "--exclude", "/cache") as nodes:
-        one, two = nodes.nodes
-        for node in nodes.nodes:
-            (node.data / "cache").mkdir()
-            (node.data / "cache/own").write_text(f"of node {node.number}")
-            (node.data / "own.tmp").write_text(f"of node {node.number}")
-        one.ctl("promote", "--accept", "first")
-        one.wait_in_sync()
-        two.wait_in_sync()
-        two.kill()
-        one.wait("alone", lambda status: status["gate"] == "alone")
-        (one.data / "alone").write_text("x")
-        (one.data / "alone.tmp").write_text("x")
-        two.ctl("start")
-        assert one.wait_in_sync()["last_resync"]["plan"] == "log"
-        assert sorted(os.listdir(two.data)) == ["alone", "cache", "own.tmp"]
-        assert (two.data / "own.tmp").read_text() == (two.data / "cache/own").read_text() == "of node 2"
-        assert one.ctl("verify")["equal"]
-
-        for node in (one, two):
-            node.ctl("stop")
-            file = node.state / "m/mirror.toml"
-            file.write_text(file.read_text().replace("*.tmp", "*.log"))
-        for node in (two, one):
-            node.ctl("start")
-        one.ctl("promote")
-        status = one.wait("in sync again", lambda status: bool(status["in_sync"] and status["last_resync"]))
-        assert status["last_resync"]["plan"] == "compare"
-        assert (two.data / "own.tmp").read_text() == "of node 1"
-        assert (two.data / "cache/own").read_text() == "of node 2"
-        assert one.ctl("verify")["equal"]

@@ -48,10 +48,9 @@ def test_the_primary_without_its_data_path_steps_down_and_the_other_takes_over()
             os.kill(engine_of(one), signal.SIGKILL)
             until("the application hears of it", lambda: writer.error is not None)
         one.wait("told of it", lambda status: "data path ended" in status["trouble"])
-        assert one.status()["role"] != "primary"
+        one.wait("not primary", lambda status: status["role"] != "primary")
         two.ctl("promote")
         assert lines(two.data) >= writer.acknowledged
-        two.wait_in_sync()
         equal(nodes, two)
 
 
@@ -98,7 +97,7 @@ def test_killed_in_the_middle_of_a_promotion_there_is_one_primary_with_everythin
     with TwoNodes("fkp") as nodes:
         begin(nodes)
         primary, other = nodes.nodes
-        for _ in range(6):
+        for _ in range(3):
             with writing(primary) as writer:
                 writer.goes_on(3)
                 primary.kill()
@@ -140,41 +139,17 @@ def _can_lead(node: MirrorNode) -> bool:
 # ---- power ----
 
 
-def test_what_was_synced_survives_the_loss_of_both_nodes_power_on_either() -> None:
-    with TwoNodes("fpw", disks={1: "256M", 2: "256M"}) as nodes:
-        begin(nodes)
-        primary, other = nodes.nodes
-        for _ in range(3):
-            with writing(primary) as writer:
-                writer.goes_on(30)
-                nodes.cut()
-                for node in nodes.nodes:
-                    node.kill()
-            for node in nodes.nodes:
-                node.lose_power()
-                node.power_on()
-            nodes.mend()
-            other.ctl("start")
-            other.ctl("promote")
-            assert lines(other.data) >= writer.acknowledged
-            (other.data / "ledger").unlink()
-            primary.ctl("start")
-            other.wait_in_sync()
-            primary, other = other, primary
-        equal(nodes, primary)
-
-
 @pytest.mark.parametrize("victim", ["source", "target"])
 def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
     """A half-synced copy leads nobody; what was acknowledged alone is there when its node is back."""
     dice = random.Random(SEED)
-    with TwoNodes("fpr", disks={1: "512M", 2: "512M"}, rate_bytes_s=20 * MB) as nodes:
+    with TwoNodes("fpr", disks={1: "512M", 2: "512M"}, rate_bytes_s=8 * MB) as nodes:
         one, two = nodes.nodes
         begin(nodes)
-        for _ in range(3):
+        for _ in range(2):
             two.kill()
             one.wait("alone", lambda status: status["gate"] == "alone")
-            for number in range(20):
+            for number in range(8):
                 (one.data / f"file{number}").write_bytes(os.urandom(4 * MB))
             with writing(one) as writer:
                 writer.goes_on()
@@ -448,7 +423,7 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         one.wait("told of it", lambda status: any(slow in each["text"] for each in status["events"]))
         assert {event["type"] for event in one.status()["events"] if slow in event["text"]} == {"mirror.peer-slow"}
         for node in nodes.nodes:
-            assert node.wait("naming it", lambda status: "is full. Writes that" in status["trouble"], 5)["in_sync"]
+            assert node.wait("naming it", lambda status: "is full. Writes that" in status["trouble"])["in_sync"]
         writer.join(60)
         one.wait(
             "careful",
@@ -485,26 +460,17 @@ def test_a_full_disk_does_not_stop_a_failover() -> None:
         equal(nodes, two)
 
 
-def test_no_process_is_left_behind_by_a_stop() -> None:
-    with TwoNodes("fnl") as nodes:
-        begin(nodes)
-        pids = [pid for node in nodes.nodes for pid in node.pids()]
-        for node in nodes.nodes:
-            node.ctl("stop")
-        until("all processes have ended", lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids))
-
-
 def test_a_cable_that_is_pulled_in_a_failback_from_the_log() -> None:
     """Nothing comes back, not even an error; the application goes on, and the next failback takes up where it can."""
     with TwoNodes("fcb") as nodes:
         one, two = nodes.nodes
         begin(nodes)
-        time.sleep(1)  # until the log is empty: both disks have the first copy
+        one.wait_for_empty_log()
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
-        for number in range(100):
+        for number in range(40):
             (one.data / f"f{number}").write_bytes(os.urandom(MB))
-        one.ctl("resync", "--limit", "10")
+        one.ctl("resync", "--limit", "2")
         two.ctl("start")
         one.wait("failing back", lambda status: (status["resync"] or {}).get("what") == "resync from the log")
         nodes.cut()

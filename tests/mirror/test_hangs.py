@@ -172,7 +172,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
         equal(nodes, two)
         assert [path.name for path in one.wal.iterdir()] == ["table"]
         assert two.status()["last_resync"]["plan"] == "log"
-        assert not one.status()["trouble"]
+        one.wait("well", lambda status: not status["trouble"])
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")], ids=["files", "image"])
@@ -355,7 +355,7 @@ def test_both_nodes_name_the_frozen_disk_of_the_secondary() -> None:
         begin(nodes)
         with frozen(two):
             write(one.wal / "table", b"committed")
-            here = two.wait("naming its disk", lambda status: "disk hangs" in status["why"], 20)
+            here = two.wait("naming its disk", lambda status: "disk hangs" in status["why"])
             assert str(two.places["wal"]) in here["trouble"]
             there = one.wait("naming that disk", lambda status: "hangs" in status["why"])
             assert "hangs" in there["trouble"]

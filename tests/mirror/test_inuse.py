@@ -216,7 +216,7 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
             (place / "rows").write_text(str(number))
             run("sync", place / "rows", place)
             subprocess.run(way.format(minor=top(point).device.partition(":")[2]), shell=True, check=False)
-            status = one.wait("told of it", lambda status: "umount -f" in status["trouble"], 30)
+            status = one.wait("told of it", lambda status: "umount -f" in status["trouble"])
             assert status["role"] != "primary"
             one.ctl("promote")
             assert (place / "rows").read_text() == str(number)
@@ -233,7 +233,7 @@ def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tu
         place = one.places["data"]
         for how in ("remount,bind,ro", "remount,ro"):
             run("mount", "-i", "-o", how, place)
-            one.wait("told of it", lambda status: status["role"] != "primary" and "read-only" in status["trouble"], 30)
+            one.wait("told of it", lambda status: status["role"] != "primary" and "read-only" in status["trouble"])
             one.ctl("promote")
             (place / "rows").write_text(how)
             one.wait_in_sync()

@@ -20,7 +20,7 @@ from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountSettings
 from tests.checksum.rig import disk
 from tests.mirror.support.certificates import make_credentials
-from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, connected
+from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, connected, stop
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
@@ -118,13 +118,13 @@ def test_a_node_that_refuses_changes_does_so_for_good() -> None:
 def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
     with Pair(peer_ms=1000) as pair:
         pair.join()
-        os.kill(pair.secondary.process.pid, 19)
+        stop(pair.secondary.process.pid)
         try:
             writer = Writer(pair.mount / "file")
             writer.start()
             assert "in time" in pair.primary.wait_for("lost")["text"]
         finally:
-            os.kill(pair.secondary.process.pid, 18)
+            os.kill(pair.secondary.process.pid, signal.SIGCONT)
         assert "does not answer" in pair.primary.wait_for("slow")["text"]
         pair.primary.do("go-alone")
         writer.join(30)
@@ -133,21 +133,21 @@ def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
 
 def test_a_peer_whose_disk_is_slow_holds_changes_up_and_is_not_lost(tmp_path: Path) -> None:
     """And an event and a counter say so; a disk that hangs for good is given up."""
-    with disk(tmp_path, 64) as slow, Pair(copies=slow, peer_ms=1000) as pair:
+    with disk(tmp_path, 64) as slow, Pair(copies=slow, peer_ms=2000) as pair:
         pair.join()
-        for patience_s in (2.0, 60.0):
+        for patience_s in (3.5, 60.0):
             subprocess.run(["fsfreeze", "--freeze", slow], check=True)
             writer = Writer(pair.mount / str(patience_s))
             writer.start()
             try:
-                writer.join(patience_s if patience_s < 3 else 0)
+                writer.join(patience_s if patience_s < 6 else 0)
                 assert writer.is_alive()
-                if patience_s > 3:
+                if patience_s > 6:
                     assert "disk" in pair.primary.wait_for("lost")["text"]
             finally:
                 subprocess.run(["fsfreeze", "--unfreeze", slow], check=True)
             assert "disk is slow" in pair.primary.wait_for("slow")["text"]
-            if patience_s < 3:
+            if patience_s < 6:
                 writer.join(30)
                 assert (writer.is_alive(), writer.error) == (False, None)
                 assert pair.primary.do("stats")["stats"]["stalls"] == 1
@@ -198,12 +198,12 @@ def test_the_reason_is_heard_by_a_primary_that_sends_on(tmp_path: Path, tls: boo
 
 
 def test_a_killed_primary_leaves_no_hung_mount_and_the_copy_has_every_acknowledged_write(pair: Pair) -> None:
-    stop = threading.Event()
+    ended = threading.Event()
     written: list[int] = []
 
     def write() -> None:
         number = 0
-        while not stop.is_set():
+        while not ended.is_set():
             try:
                 (pair.mount / f"f{number}").write_bytes(b"%d" % number)
             except OSError:
@@ -217,7 +217,7 @@ def test_a_killed_primary_leaves_no_hung_mount_and_the_copy_has_every_acknowledg
         time.sleep(0.005)
     pair.primary.kill()
     thread.join(30)
-    stop.set()
+    ended.set()
     assert not thread.is_alive(), "a write hangs in a mount whose engine is dead"
     assert pair.secondary.wait_for("ended")["code"] in {0, 74, 104}
 
@@ -391,7 +391,7 @@ def test_a_peer_that_stalls_in_the_last_checkpoint_is_lost_after_its_time() -> N
     with Pair(peer_ms=1000) as pair:
         pair.join()
         pair.primary.do("unmount", keep=True)
-        os.kill(pair.secondary.process.pid, signal.SIGSTOP)
+        stop(pair.secondary.process.pid)
         try:
             pair.primary.do("checkpoint")
             assert pair.primary.wait_for_any("checkpoint", "checkpoint-failed")["type"] == "checkpoint-failed"

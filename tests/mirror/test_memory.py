@@ -158,7 +158,7 @@ def test_a_stream_whose_thread_cannot_start_is_lost_and_closed(arm: Arm, thread:
             arm(thread)
             with pytest.raises(EngineError, match="temporarily unavailable"):
                 pair.primary.do("attach", ours.fileno(), stream_id=1, epoch=1)
-        pair.primary.wait_for("lost", 10)
+        pair.primary.wait_for("lost")
         assert socket_name not in _opened(pair)
         pair.join()
         (pair.mount / "file").write_text("x")
@@ -175,7 +175,7 @@ def test_a_copy_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pyt
             pytest.raises(OSError, match="Input/output error"),
         ):
             os.copy_file_range(source.fileno(), target.fileno(), 1)
-        pair.primary.wait_for("disk-failed", 10)
+        pair.primary.wait_for("disk-failed")
 
 
 def test_a_file_that_is_deleted_as_soon_as_it_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

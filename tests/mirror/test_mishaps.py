@@ -85,7 +85,7 @@ def test_a_peer_tells_a_file_that_it_cannot_read_from_one_that_is_gone(pair: Pai
         pair.await_acks()
         mishaps.order(pair.secondary, "open_by_handle_at", errno.ESTALE)
         writing = threads.submit(file.write, b"needed")
-        lost = pair.primary.wait_for("lost", 10)
+        lost = pair.primary.wait_for("lost")
         pair.primary.do("refuse")
         assert lost["code"] == errno.EIO
         assert isinstance(writing.exception(), OSError)
@@ -143,7 +143,7 @@ def test_a_file_that_may_have_a_name_is_not_skipped(pair: Pair, mishaps: Mishaps
         os.fdatasync(fd)  # The peer does not need this file.
         mishaps.order(pair.primary, "fstatat", code, "mirror-fuse")
         syncing = threads.submit(os.fdatasync, fd)
-        assert pair.primary.wait_for_any("lost", "disk-failed", timeout_s=10)["type"] == event
+        assert pair.primary.wait_for_any("lost", "disk-failed")["type"] == event
         pair.primary.do("refuse" if event == "lost" else "await-acks")
         assert isinstance(syncing.exception(), OSError)
 
@@ -343,7 +343,7 @@ def test_a_file_that_cannot_be_opened_for_an_fsync_is_reported(pair: Pair, misha
         mishaps.order(pair.primary, "open_by_handle_at", errno.EIO)
         with pytest.raises(OSError, match="Input/output error"):
             os.fsync(file.fileno())
-    pair.primary.wait_for("disk-failed", 10)
+    pair.primary.wait_for("disk-failed")
 
 
 def test_an_old_modification_time_does_not_follow_a_new_one(pair: Pair, mishaps: Mishaps) -> None:

@@ -54,9 +54,9 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
         begin(nodes)
         for number in range(400):
             write(one.data / str(number), b"x")
-        one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"], 30)
+        one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"])
         assert two.status()["consistent"]
-        two.wait("naming it", lambda status: "is full, so this copy is not brought" in status["trouble"], 10)
+        two.wait("naming it", lambda status: "is full, so this copy is not brought" in status["trouble"])
 
 
 def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forgets_that() -> None:
@@ -98,7 +98,7 @@ def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
         begin(nodes)
         write(one.data / "odd", b"x")
         os.setxattr(one.data / "odd", "user.large", bytes(20_000))
-        one.wait("naming it", lambda status: "'odd'" in status["trouble"], 40)
+        one.wait("naming it", lambda status: "'odd'" in status["trouble"])
         (one.data / "odd").unlink()
         equal(nodes, one)
 
@@ -198,3 +198,19 @@ def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
         one.kill()
         two.ctl("promote")
         assert (two.data / "before").read_bytes() == b"committed"
+
+
+def test_a_file_that_has_too_many_attributes_already_is_named_with_the_way_out() -> None:
+    with TwoNodes("rxa", disks={1: "320M", 2: "320M"}, disk=Xfs) as nodes:
+        one, two = nodes.nodes
+        (one.data / "odd").touch()
+        with (one.data / "odd").open() as beneath_the_mount:
+            begin(nodes)
+            two.ctl("stop")
+            for number in range(300):
+                os.setxattr(beneath_the_mount.fileno(), f"user.{number:0245}", b"1")
+        (one.data / "odd").chmod(0o600)
+        two.start()
+        one.wait("naming it", lambda status: "odd. It has too many extended attributes" in status["trouble"])
+        (one.data / "odd").unlink()
+        equal(nodes, one)

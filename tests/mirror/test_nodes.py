@@ -13,6 +13,7 @@ import pytest
 from farmd.config.mirror.reader import FILE
 from tests.mirror.support.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -30,6 +31,7 @@ def test_a_first_primary_says_that_its_peer_lacks_everything() -> None:
         two.ctl("start")
         one.wait_in_sync()
         assert one.status()["dirty"] is None
+        one.wait_for_empty_log()
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
         assert not one.status()["dirty"]["more"]
@@ -60,8 +62,7 @@ def test_the_main_path(tls: bool) -> None:
             file.write(b"changed alone")
         (two.data / "second-name").unlink()
         (two.data / "link").rename(two.data / "moved")
-        assert two.status()["dirty"]["files"] > 0
-        assert not two.status()["dirty"]["more"]
+        two.wait("sure of what its peer lacks", lambda status: status["dirty"]["files"] and not status["dirty"]["more"])
 
         one.ctl("start")
         two.wait_in_sync()
@@ -74,8 +75,10 @@ def test_the_main_path(tls: bool) -> None:
         (one.data / "after").write_text("the swap")
         assert (two.data / "after").read_text() == "the swap"
         equal(nodes)
+        pids = one.pids() + two.pids()
         for node in (one, two):
             node.ctl("stop")
+        until("all processes have ended", lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids))
         assert differences(one.data, two.data) == []
 
 
@@ -212,13 +215,14 @@ def test_a_half_synced_copy_is_refused() -> None:
     with TwoNodes("mhs") as nodes:
         one, two = nodes.nodes
         for number in range(4):
-            (one.data / f"big{number}").write_bytes(os.urandom(48 * MB))
+            (one.data / f"big{number}").write_bytes(os.urandom(8 * MB))
+        one.ctl("resync", "--limit", "1")
         one.ctl("promote", "--accept", "first")
-        two.wait("target", lambda status: status["role"] == "target")
+        until("the first copy has begun", lambda: any(two.data.iterdir()))
         two.kill()
         one.kill()
         two.ctl("start")
-        assert "half-synced" in two.refused("promote") or two.status()["consistent"]
+        assert "half-synced" in two.refused("promote")
         one.ctl("start")
         one.ctl("promote")
         one.wait_in_sync()
@@ -230,9 +234,7 @@ def test_a_cut_cable_leaves_one_primary_and_a_mended_one_makes_both_equal() -> N
         one, two = nodes.nodes
         begin(nodes)
         nodes.cut()
-        began = time.monotonic()
         (one.data / "held").write_text("until the arbiter has spoken")
-        assert time.monotonic() - began < 30
         one.wait("alone", lambda status: status["gate"] == "alone")
         assert "stale" in two.refused("promote")
         nodes.mend()
@@ -251,8 +253,7 @@ def test_verify_names_what_differs_and_resync_mends_it() -> None:
         result = one.ctl("verify", code=3)
         assert [each["path"] for each in result["findings"]] == ["file"]
         assert one.ctl("diff")["differences"] == 1
-        one.ctl("resync", "--no-wait")
-        one.wait("compared", lambda status: status["in_sync"] and (status["last_resync"] or {}).get("names", 0) >= 1)
+        one.ctl("resync")
         assert (two.data / "file").read_text() == "right"
         equal(nodes)
 

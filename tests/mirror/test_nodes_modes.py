@@ -19,6 +19,7 @@ from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.support.images import PlainImage
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin
+from tests.mirror.support.power import sync_file_system
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 from tests.unit.findings.worded import mirror_problems
@@ -206,7 +207,7 @@ def test_an_image_through_failover_failback_and_swap() -> None:
         begin(nodes)
         (one.data / "sub").mkdir()
         (one.data / "sub/file").write_text("in the image")
-        os.sync()
+        sync_file_system(one.data)
         assert os.listdir(two.data) == [IMAGE]
         assert one.ctl("verify")["equal"]
         with (one.data / "open").open("w"):
@@ -269,7 +270,7 @@ def test_an_image_that_a_full_disk_made_read_only_is_given_up_when_there_is_room
         assert one.wait("full", lambda status: status["full"])["role"] == "primary"
 
         (one.disk.point / "filler").unlink()
-        one.wait("stepped down", lambda status: status["role"] == "waiting" and "read-only" in status["trouble"], 10)
+        one.wait("stepped down", lambda status: status["role"] == "waiting" and "read-only" in status["trouble"])
         one.ctl("promote")
         (one.data / "after").touch()
         assert (one.data / "before").read_text() == "kept"
@@ -385,3 +386,37 @@ def test_what_an_fsync_in_the_image_acknowledged_is_there_after_a_kill() -> None
             primary.ctl("start")
             other.wait_in_sync()
             primary, other = other, primary
+
+
+def test_nodes_with_exclusions_fail_back_from_the_log_and_compare_all_when_these_change() -> None:
+    with TwoNodes("fbx", "--exclude", "*.tmp", "--exclude", "/cache") as nodes:
+        one, two = nodes.nodes
+        for node in nodes.nodes:
+            (node.data / "cache").mkdir()
+            (node.data / "cache/own").write_text(f"of node {node.number}")
+            (node.data / "own.tmp").write_text(f"of node {node.number}")
+        one.ctl("promote", "--accept", "first")
+        one.wait_in_sync()
+        two.wait_in_sync()
+        two.kill()
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        (one.data / "alone").write_text("x")
+        (one.data / "alone.tmp").write_text("x")
+        two.ctl("start")
+        assert one.wait_in_sync()["last_resync"]["plan"] == "log"
+        assert sorted(os.listdir(two.data)) == ["alone", "cache", "own.tmp"]
+        assert (two.data / "own.tmp").read_text() == (two.data / "cache/own").read_text() == "of node 2"
+        assert one.ctl("verify")["equal"]
+
+        for node in (one, two):
+            node.ctl("stop")
+            file = node.state / "m/mirror.toml"
+            file.write_text(file.read_text().replace("*.tmp", "*.log"))
+        for node in (two, one):
+            node.ctl("start")
+        one.ctl("promote")
+        status = one.wait("in sync again", lambda status: bool(status["in_sync"] and status["last_resync"]))
+        assert status["last_resync"]["plan"] == "compare"
+        assert (two.data / "own.tmp").read_text() == "of node 1"
+        assert (two.data / "cache/own").read_text() == "of node 2"
+        assert one.ctl("verify")["equal"]

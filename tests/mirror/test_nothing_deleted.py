@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -108,7 +109,8 @@ def test_what_a_program_wrote_on_an_uncovered_standby_is_set_aside(tmp_path: Pat
         if agent == "is stopped":
             two.ctl("stop")
         script = "umount $0; cd $0; echo stray >>base/table; echo stray >new"
-        run("sh", "-ec", script, two.places["data"])
+        with two.paused() if agent == "runs" else nullcontext():
+            run("sh", "-ec", script, two.places["data"])
         if agent == "is stopped":
             two.ctl("start")
         two.wait("setting aside", lambda status: bool(status["set_aside"]))

@@ -11,6 +11,8 @@ import pytest
 from farmd.mirror.datapath import covers, package_update
 from farmd.mirror.datapath.kernel_mounts import unmount_all
 
+pytestmark = pytest.mark.root
+
 
 def test_the_mark_ends_with_the_package_manager(tmp_path: Path) -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as manager:
@@ -19,7 +21,6 @@ def test_the_mark_ends_with_the_package_manager(tmp_path: Path) -> None:
     assert package_update.manager(tmp_path) == 0
 
 
-@pytest.mark.root
 def test_what_is_written_to_scratch_is_thrown_away_and_the_guard_stays(tmp_path: Path) -> None:
     (path := tmp_path / "data").mkdir()
     try:

@@ -32,6 +32,12 @@ DRAWN = [int(seed) for seed in os.environ.get("FARMD_MIRROR_SEED", "").split()]
 """`make mirror` draws this seed anew for each run, and prints it."""
 
 
+def seeds(count: int) -> list[object]:
+    """Fixed seeds, which rotate, and the drawn one, which always runs."""
+    fixed = range(int(os.environ.get("MIRROR_SEEDS", count)))
+    return [*(pytest.param(seed, marks=pytest.mark.rotates(count // 2)) for seed in fixed), *DRAWN]
+
+
 @pytest.fixture(name="pair")
 def _pair() -> Iterator[Pair]:
     with Pair() as pair:
@@ -39,16 +45,15 @@ def _pair() -> Iterator[Pair]:
         yield pair
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("MIRROR_SEEDS", "6"))))
+@pytest.mark.parametrize("seed", seeds(6))
 @pytest.mark.parametrize("ack", ["strict", "barrier"])
-@pytest.mark.rotates(4)
 def test_random_operations_go_as_on_a_plain_directory(seed: int, ack: str) -> None:
     with Pair(ack=ack) as pair:
         pair.join()
         compare_with_plain(pair, seed, OPERATIONS)
 
 
-@pytest.mark.parametrize("seed", [*range(int(os.environ.get("MIRROR_SEEDS", "3"))), *DRAWN])
+@pytest.mark.parametrize("seed", seeds(3))
 def test_arguments_that_no_file_can_have_are_refused_as_by_a_plain_directory(seed: int, tmp_path: Path) -> None:
     """And by this side alone: the peer never hears of them."""
     with disk(tmp_path, 256) as folder, Pair(folder) as pair:

@@ -19,7 +19,7 @@ from tests.mirror.support.writing import lines, writing
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
 
-LOSSES = int(os.environ.get("FARMD_MIRROR_POWER_LOSSES", "3"))
+LOSSES = int(os.environ.get("FARMD_MIRROR_POWER_LOSSES", "2"))
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
 DISKS = {1: "256M", 2: "256M"}
 

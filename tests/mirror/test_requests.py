@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 
 from farmd.base.files.handles import scoped
-from tests.mirror.support.pair import DEADLINE_S, Pair
+from tests.mirror.support.pair import DEADLINE_S, Pair, stop
+from tests.mirror.support.power import sync_file_system
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 
@@ -45,7 +46,7 @@ def test_cold_files_are_read_whole() -> None:
         written = {size: os.urandom(size) for size in sizes}
         for size, data in written.items():
             (pair.backing / str(size)).write_bytes(data)
-        os.sync()
+        sync_file_system(pair.backing)
         for size in sizes:
             with (pair.backing / str(size)).open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
@@ -131,17 +132,6 @@ def test_a_name_reaches_the_peer_though_nobody_waits_for_that() -> None:
         until("gone", lambda: not (pair.copy / "folder").exists())
 
 
-def _stop(process: int) -> None:
-    """Stop it, and wait until each of its threads stands still: the signal alone only begins that."""
-    os.kill(process, signal.SIGSTOP)
-    end = time.monotonic() + DEADLINE_S
-    states = set[str]()
-    while states != {"T"} and time.monotonic() < end:
-        tasks = Path(f"/proc/{process}/task").iterdir()
-        states = {(task / "stat").read_text().rpartition(")")[2].split()[0] for task in tasks}
-    assert states == {"T"}
-
-
 def _write(path: Path) -> threading.Thread:
     thread = threading.Thread(target=path.write_bytes, args=(b"x",), daemon=True)
     thread.start()
@@ -152,7 +142,7 @@ def _write(path: Path) -> threading.Thread:
 def _stopped_peer(pair: Pair) -> Iterator[ThreadPoolExecutor]:
     """Threads for operations that may wait. At the end the peer goes on, and so do they."""
     with ThreadPoolExecutor() as pool:
-        _stop(pair.secondary.process.pid)
+        stop(pair.secondary.process.pid)
         try:
             yield pool
         finally:
@@ -232,7 +222,7 @@ def test_reads_go_on_while_changes_are_frozen() -> None:
 def test_more_waiting_operations_than_workers_are_all_answered() -> None:
     with Pair() as pair:
         pair.join()
-        _stop(pair.secondary.process.pid)
+        stop(pair.secondary.process.pid)
         writers = [_write(pair.mount / f"new-{number}") for number in range(200)]
         time.sleep(0.2)
         os.kill(pair.secondary.process.pid, signal.SIGCONT)
@@ -249,7 +239,7 @@ def test_without_waiting_the_lag_is_shown_and_bounded() -> None:
     with Pair(ack="async", lag_bytes=bound, peer_ms=600_000) as pair:
         pair.join()
         with (pair.mount / "file").open("wb", buffering=0) as file:
-            _stop(pair.secondary.process.pid)
+            stop(pair.secondary.process.pid)
             written: list[int] = []
 
             def write() -> None:
@@ -280,7 +270,7 @@ def test_without_waiting_the_lag_is_shown_and_bounded() -> None:
 def test_a_killed_engine_fails_those_who_wait() -> None:
     with Pair() as pair:
         pair.join()
-        _stop(pair.secondary.process.pid)
+        stop(pair.secondary.process.pid)
         errors: list[int | None] = []
 
         def write() -> None:

@@ -9,9 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.protocol.record import decode_slots
-from tests.mirror.support.logpair import live_journal
-from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
-from tests.mirror.support.writing import until
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -40,11 +38,6 @@ def _restore(node: MirrorNode, snapshot: Path) -> None:
     node.start()
 
 
-def _await_empty_log(primary: MirrorNode) -> None:
-    path, mirror = primary.state / "m/journal", bytes.fromhex(primary.status()["mirror"])
-    until("the log is empty", lambda: not ((log := live_journal(path, mirror)).marks or log.everything))
-
-
 def _tally(node: MirrorNode) -> int:
     found = decode_slots((node.state / "m/record").read_bytes())
     assert found is not None
@@ -53,7 +46,7 @@ def _tally(node: MirrorNode) -> int:
 
 def _begin(nodes: TwoNodes) -> None:
     begin(nodes)
-    _await_empty_log(nodes.one)
+    nodes.one.wait_for_empty_log()
 
 
 def _restore_a_primary(nodes: TwoNodes) -> None:
@@ -65,13 +58,14 @@ def _restore_a_primary(nodes: TwoNodes) -> None:
     _restore(nodes.one, snapshot)
 
 
-def test_a_restored_secondary_gets_what_the_log_has_forgotten() -> None:
-    with TwoNodes("rss", disks=DISKS) as nodes:
+def test_a_restored_secondary_gets_what_the_log_has_forgotten(tmp_path: Path) -> None:
+    often = "from farmd.mirror.activitylog import log_manager\nlog_manager.CHECKPOINT_S = 2"
+    with mutated(tmp_path, often), TwoNodes("rss", disks=DISKS) as nodes:
         one, two = nodes.nodes
         _begin(nodes)
         snapshot = _snapshot(two)
         write(one.data / "table", ROWS)
-        _await_empty_log(one)  # by the checkpoint that comes every 30 s
+        one.wait_for_empty_log()
         _restore(two, snapshot)
         two.wait_in_sync()
         assert any("restored" in event["text"] for event in one.wait_in_sync()["events"])

@@ -22,7 +22,7 @@ def _read_bytes(node: MirrorNode) -> int:
 
 
 def test_an_interrupted_comparison_does_not_read_the_finished_folders_again() -> None:
-    with TwoNodes("rme", disks={1: "256M", 2: "256M"}, rate_bytes_s=8_000_000, slowdown=0, peer_timeout_s=2.0) as nodes:
+    with TwoNodes("rme", disks={1: "256M", 2: "256M"}, rate_bytes_s=4_000_000, slowdown=0, peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes
         for number in range(FOLDERS):
             (one.data / str(number)).mkdir()

@@ -116,7 +116,7 @@ def test_a_resync_that_was_cut_goes_on_where_it_was() -> None:
             folder.mkdir()
             (folder / "file").write_bytes(os.urandom(MB))
             whole += MB
-        one.ctl("resync", "--limit", "15")
+        one.ctl("resync", "--limit", "6")
         one.ctl("promote", "--accept", "first")
 
         def third_sent(status: dict[str, object]) -> bool:

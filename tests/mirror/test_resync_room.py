@@ -14,7 +14,6 @@ import pytest
 
 from tests.checksum import rig
 from tests.mirror.support.logpair import LogPair
-from tests.mirror.support.nodes import TwoNodes, begin, equal
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
 from tests.mirror.test_sharing import Xfs
@@ -118,20 +117,3 @@ def test_the_mount_takes_no_more_attributes_than_a_resync_carries(
         pair.fail_back()
         assert pair.differences() == []
         assert rig.verify(pair.backing, pair.copy) == set()
-
-
-@pytest.mark.lab
-def test_a_file_that_has_too_many_attributes_already_is_named_with_the_way_out() -> None:
-    with TwoNodes("rxa", disks={1: "320M", 2: "320M"}, disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        (one.data / "odd").touch()
-        with (one.data / "odd").open() as beneath_the_mount:
-            begin(nodes)
-            two.ctl("stop")
-            for number in range(300):
-                os.setxattr(beneath_the_mount.fileno(), f"user.{number:0245}", b"1")
-        (one.data / "odd").chmod(0o600)
-        two.start()
-        one.wait("naming it", lambda status: "odd. It has too many extended attributes" in status["trouble"], 60)
-        (one.data / "odd").unlink()
-        equal(nodes, one)

@@ -98,7 +98,7 @@ def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]
     if gives_up:
         two.ctl("resync", "--give-up")
         one.ctl("promote", "--accept", "stale")
-    two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"], 20)
+    two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"])
     until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
     one.kill()
     two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
@@ -139,7 +139,7 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
 
         run("sh", "-c", harm, two.home / ".data.farmd-snapshot/farmd-files")
 
-        status = two.wait("without a snapshot", lambda status: not status["has_snapshot"], 10)
+        status = two.wait("without a snapshot", lambda status: not status["has_snapshot"])
         assert "is kept" not in status["why"]
         assert ".data.farmd-snapshot" in status["why"]
         assert len(snapshot_events(two)) >= 1
@@ -204,7 +204,7 @@ def test_people_are_told_why_no_snapshot_could_be_made() -> None:
         write(one.data / "table", os.urandom(8 << 20))
         run("mount", "-o", "remount,nodatasum", two.home)
         two.ctl("start")
-        two.wait("told why", lambda status: "cp: failed to clone" in status["why"], 20)
+        two.wait("told why", lambda status: "cp: failed to clone" in status["why"])
         assert ["Invalid argument" in text for text in snapshot_events(two)] == [True]
 
 
@@ -245,7 +245,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
         assert "the first is table" in error
         assert "Do not remove them" in error
         assert "promote the peer (10.93.0.2) with --accept" in error
-        two.wait("whole again", lambda status: status["consistent"], 20)
+        two.wait("whole again", lambda status: status["consistent"])
         one.ctl("stop")
         two.wait("alone", lambda status: not status["peer"]["connected"])
         two.ctl("promote", "--accept", "stale")
@@ -287,7 +287,7 @@ def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
     with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
         begin(nodes)
         fill(nodes.two.home)
-        assert nodes.two.wait("full", lambda status: status["full"], 10)["consistent"]
+        assert nodes.two.wait("full", lambda status: status["full"])["consistent"]
         (nodes.two.home / "ballast").unlink()
         nodes.two.wait("with room", lambda status: not status["full"])
         equal(nodes)
@@ -440,8 +440,8 @@ def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_
         write(one.data / "table", data)
         rot(one, "table", data[8192:8256])
         two.ctl("start")
-        one.wait("failed", lambda status: "the first is table" in status["trouble"], 40)
-        one.wait("leaving the other copy alone", lambda status: "begins by itself" in status["why"], 20)
+        one.wait("failed", lambda status: "the first is table" in status["trouble"])
+        one.wait("leaving the other copy alone", lambda status: "begins by itself" in status["why"])
 
 
 def test_acls_reach_an_xfs_from_another_file_system() -> None:

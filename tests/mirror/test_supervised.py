@@ -67,9 +67,8 @@ def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:
 
         two.kill()
         two.wait_in_sync()
-        types = [event["type"] for event in two.api().events().data["events"]]
-        assert "mirror.process.lost" in types
-        assert types[-1] == "mirror.secondary", "what the node does is in farmd's events"
+        two.wait("in farmd's events", lambda _: two.api().events().data["events"][-1]["type"] == "mirror.secondary")
+        assert "mirror.process.lost" in [event["type"] for event in two.api().events().data["events"]]
 
         two.kill_farmd()
         two.kill()
@@ -157,7 +156,7 @@ def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() ->
             stranger.stdout.readline()
             two.supervised = True
             (two.state / "m" / WANTED).touch()
-            two.wait("naming it", lambda status: f"(pid {stranger.pid}) holds this TCP port" in status["why"], 20)
+            two.wait("naming it", lambda status: f"(pid {stranger.pid}) holds this TCP port" in status["why"])
             stranger.kill()
         two.wait_in_sync()
 
@@ -173,7 +172,7 @@ def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None
         one.ctl("promote")
         two.wait_in_sync()
         one.kill()
-        two.wait("told of it", lambda status: status["events"][-1]["type"] == "mirror.no-primary")
+        two.wait("told of it", lambda _: two.api().events().data["events"][-1]["type"] == "mirror.no-primary")
         for node, news in (
             (one, "(10.93.0.2) has stopped being primary"),
             (two, "(10.93.0.1) was primary, and is lost"),

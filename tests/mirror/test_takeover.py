@@ -90,10 +90,10 @@ def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_
             assert (primary.status()["peer"]["old_application"], other.status()["old_application"]) == (True, True)
             primary.api().order_mirror("m", "application-ended", {})  # Too late: it is about an earlier mount.
             other.api().order_mirror("m", "application-ended", {})
-            primary.wait("told of the end", lambda status: not status["peer"]["old_application"], 10)
+            primary.wait("told of the end", lambda status: not status["peer"]["old_application"])
             assert other.status()["old_application"] is False
             primary.api().order_mirror("m", "swap", {})
-            other.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"], 60)
+            other.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
 
 
 def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None:

@@ -6,6 +6,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.root
+
 
 def test_every_waiting_time_is_sent_although_files_keep_changing(tmp_path: Path) -> None:
     drop_unused = ["-O2", "-fwhole-program"]  # So the rest of the data path need not be linked.

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.support.certificates import make_credentials
-from tests.mirror.support.pair import EngineError, Pair, connected
+from tests.mirror.support.pair import EngineError, Pair, connected, stop
 from tests.mirror.support.trees import differences
 
 pytestmark = pytest.mark.root
@@ -36,7 +36,7 @@ def test_a_peer_that_stalls_gets_every_record_in_order(tmp_path: Path) -> None:
     with Pair(peer_ms=60_000) as pair, ThreadPoolExecutor(32) as writers, ExitStack() as stack:
         pair.join(keys)
         files = [stack.enter_context((pair.mount / f"f{n}").open("wb", 0)) for n in range(32)]
-        pair.secondary.process.send_signal(signal.SIGSTOP)
+        stop(pair.secondary.process.pid)
         try:
             # More than both socket buffers hold; a strict write of each thread waits for the peer.
             done = [writers.submit(file.write, os.urandom(1 << 20)) for file in files]

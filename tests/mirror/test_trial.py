@@ -268,7 +268,8 @@ def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:
             psql = [programs / "psql", "-h", sockets, "-AtXc"]
             as_postgres(*psql, "CREATE TABLE t AS SELECT now() AS at, n FROM generate_series(1, 1000) n")
             told = result(nodes.two, want(nodes.two, trial_script(["postgresql@15-main"])))
-            assert (told["good"], told["said"][:31]) == (True, "3 databases, newest commit 2026")
+            assert told["good"], told
+            assert re.match(r"3 databases, newest commit 2\d{3}-", told["said"])
             asked = {"TRIAL_QUERY": "SELECT count(*) FROM t"}
             told = result(nodes.two, want(nodes.two, trial_script(["postgresql"]), **asked))
             assert (told["good"], told["said"]) == (True, "1000")

@@ -20,7 +20,8 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from tests.mirror.support.nodes import Failed, MirrorNode, TwoNodes, mutated
+from tests.mirror.support.nodes import Failed, MirrorNode, TwoNodes, begin, mutated
+from tests.mirror.support.power import sync_file_system
 from tests.mirror.support.trees import differences
 from tests.mirror.test_resync import _load
 
@@ -31,12 +32,6 @@ BLOCK = 65_536
 FILES, FILE_BYTES = 60, 2 * MB
 PATIENT = 60.0
 """freeze_s: a repair is not to be cut short by a busy machine."""
-
-
-def begin(nodes: TwoNodes) -> None:
-    nodes.one.ctl("promote", "--accept", "first")
-    nodes.one.wait_in_sync()
-    nodes.two.wait_in_sync()
 
 
 def until(what: str, is_so: Callable[[], bool], within_s: float = 60.0) -> None:
@@ -319,9 +314,7 @@ replace, bulk.replace = bulk.replace, with_memo
 def rot_below(nodes: TwoNodes, path: Path, right: bytes, wrong: bytes) -> None:
     """A disk that rots: the bytes change below the file system, which knows nothing of it."""
     disk = nodes.base / "disk2"
-    os.sync()
-    with path.open("rb") as file:
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    sync_file_system(nodes.two.home)
     at = disk.read_bytes().find(right)
     assert at > 0, "the file's bytes are not on its disk"
     with disk.open("r+b") as file:
@@ -329,8 +322,13 @@ def rot_below(nodes: TwoNodes, path: Path, right: bytes, wrong: bytes) -> None:
         file.write(wrong)
         file.flush()
         os.fsync(file.fileno())
-    Path("/proc/sys/vm/drop_caches").write_text("1")
-    assert path.read_bytes().startswith(wrong)
+
+    def is_read_from_the_disk() -> bool:
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            return file.read().startswith(wrong)
+
+    until("the page cache has forgotten the file", is_read_from_the_disk)
 
 
 @pytest.mark.parametrize("is_mutant", [True, False])
@@ -343,8 +341,7 @@ def test_a_verify_that_believes_what_the_kernel_vouches_for_overlooks_a_rotten_d
         right = os.urandom(4096)
         (one.data / "file").write_bytes(right + os.urandom(2 * MB))
         begin(nodes)
-        one.ctl("resync", "--no-wait")
-        one.wait("compared", lambda status: bool(status["in_sync"] and status["last_resync"]))
+        one.ctl("resync")
         rot_below(nodes, two.data / "file", right, b"rotten")
         if is_mutant:
             assert one.ctl("verify")["equal"], "the mutant found it"

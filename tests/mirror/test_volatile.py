@@ -13,7 +13,7 @@ import pytest
 from tests.mirror.support.power import VolatileDisk
 from tests.mirror.support.volatile import BLOCK, CACHE_BYTES, Cache
 
-pytestmark = [pytest.mark.root, pytest.mark.lab]
+pytestmark = pytest.mark.root
 
 SIZE = 16 * BLOCK
 

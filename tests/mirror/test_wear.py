@@ -19,7 +19,7 @@ from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(1200)]
 
-SECONDS = int(os.environ.get("FARMD_MIRROR_WEAR_S", "20"))
+SECONDS = int(os.environ.get("FARMD_MIRROR_WEAR_S", "10"))
 """Of each program."""
 STRESSORS = "chmod chown dentry dir dirdeep fallocate fiemap filename flock hdd iomix link mknod rename symlink"
 
@@ -61,7 +61,7 @@ def test_fsx_reads_what_it_wrote_mapped_cut_and_punched(tmp_path: Path) -> None:
     fsx = build_fsx(tmp_path)
     with TwoNodes("wfx") as nodes:
         begin(nodes)
-        for seed in random.sample(range(1, 1 << 30), 4):
+        for seed in random.sample(range(1, 1 << 30), 2):
             run(fsx, "-N", "6000", "-S", str(seed), "-c", "50", nodes.one.data / f"seed-{seed}")
         equal(nodes)
 

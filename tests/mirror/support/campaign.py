@@ -59,6 +59,7 @@ class Part:
     database: str
     kills: int
     seed: int
+    kinds: tuple[str, ...] = tuple(KINDS)
     tally: Tally = field(init=False)
     kind: str = ""
     failed: str = ""
@@ -73,6 +74,7 @@ class Part:
         """In a box of its own, until it has ended; `tell` gets it after each turn."""
         words = [sys.executable, "-m", "tests.mirror.support.killing", "--database", self.database]
         words += ["--kills", str(self.kills), "--seed", str(self.seed), *(["--control"] if control else [])]
+        words += ["--kinds", *self.kinds]
         words += ["--until", str(until)] if math.isfinite(until) else []
         command = boxed(words)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:

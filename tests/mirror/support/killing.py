@@ -226,7 +226,7 @@ class Killing:
             time.sleep(self._dice.uniform(0.0, 0.3))
         elif kind != "processes":
             self._nodes.cut()
-            time.sleep(self._dice.uniform(0.0 if len(self._kinds) > 1 else 0.1, 0.3))
+            time.sleep(self._dice.uniform(0.0 if self._kinds is not CONTROL_KINDS else 0.1, 0.3))
         pids = self._primary.pids() + self._database.pids()
         self._dice.shuffle(pids)
         end_at_once(pids)
@@ -319,7 +319,7 @@ class Killing:
                 wrong.append(f"client {number}: {len(said)} acknowledged, lost {sorted(said - rows)}, gap: {has_gap}")
             else:
                 ledger.unlink()
-        if len(self._kinds) > 1:
+        if self._kinds is not CONTROL_KINDS:
             never("; ".join(wrong), "commits are lost")
 
     def _fail_back(self) -> None:
@@ -396,9 +396,10 @@ def run(
     control: bool = False,
     is_time_over: Callable[[], bool] = lambda: False,
     tell: Callable[[Killing], None] = lambda killing: None,
+    kinds: tuple[str, ...] = tuple(KINDS),
 ) -> Tally:
     """A part on a mirror of its own. After a failure it keeps what there is (see `_keep`)."""
-    kinds = CONTROL_KINDS if control else tuple(KINDS)
+    kinds = CONTROL_KINDS if control else kinds
     options = ("--ack", "async") if control else ()
     tag = f"c{os.getpid() % 100_000}"
     disks, second = {1: "1G", 2: "1G"}, DATABASES[database].second
@@ -452,6 +453,7 @@ def main() -> int:
     parser.add_argument("--database", choices=list(DATABASES), required=True)
     parser.add_argument("--kills", type=int, required=True)
     parser.add_argument("--seed", type=int, required=True)
+    parser.add_argument("--kinds", nargs="+", choices=list(KINDS), default=list(KINDS))
     parser.add_argument("--control", action="store_true")
     parser.add_argument(
         "--until", type=float, default=float("inf"), help="no turn begins after it (seconds since 1970)"
@@ -468,7 +470,15 @@ def main() -> int:
         return bool(time.time() > arguments.until)
 
     try:
-        run(arguments.database, arguments.kills, arguments.seed, arguments.control, is_time_over, tell)
+        run(
+            arguments.database,
+            arguments.kills,
+            arguments.seed,
+            arguments.control,
+            is_time_over,
+            tell,
+            tuple(arguments.kinds),
+        )
     except BaseException as error:
         text = "".join(traceback.format_exception(error)[-3:])
         print(json.dumps(last | {"failed": text, "broken_promise": isinstance(error, BrokenPromise)}), flush=True)

@@ -42,11 +42,15 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import first_voter_set
 from farmd.registers.voter_disk import VOTER_SET_FILE
 from tests import forkserver
+from tests.mirror.support.logpair import live_journal
+from tests.mirror.support.pair import stop
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
 from tests.promises import never
 
 DEADLINE_S = 60.0
+_UNMUTATED = {"PYTHONPATH": os.environ.get("PYTHONPATH", "")}
+"""Lets farmctl be forked also inside of `mutated`."""
 _UNHEALTHY = 3
 """farmctl's exit code when `verify` finds something."""
 
@@ -181,7 +185,7 @@ class MirrorNode:
         `within` runs the command, in a mount namespace of its own for one.
         """
         words = ["farmd.cli", "mirror", verb, "m", "--json", *arguments]
-        where = {"FARMCTL_SOCKET": str(self.run / "api.sock")}
+        where = {"FARMCTL_SOCKET": str(self.run / "api.sock")} | _UNMUTATED
         done = forkserver.run(*words, netns=self.netns, within=within, env=where, timeout_s=120)
         if done.returncode != code:
             raise Failed(done.returncode, done.stderr + self.log())
@@ -252,8 +256,30 @@ class MirrorNode:
         pattern = f"farmd.mirror.node ({self.state}|{self.run}/mirrors)/m"
         found = subprocess.run(["pgrep", "-f", pattern], capture_output=True, text=True)
         main = [int(word) for word in found.stdout.split()]
-        children = [Path(f"/proc/{pid}/task/{pid}/children").read_text().split() for pid in main]
-        return main + [int(child) for each in children for child in each]
+        children: list[int] = []
+        for pid in main:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
+                children += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+        return main + children
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Inside, its agent stands still, so it cannot mend one step of a fault before the next."""
+        agent = self.pids()[0]
+        stop(agent)
+        try:
+            yield
+        finally:
+            os.kill(agent, signal.SIGCONT)
+
+    def wait_for_empty_log(self) -> None:
+        """Until both disks have all that this primary has written."""
+
+        def is_empty(status: dict[str, Any]) -> bool:
+            log = live_journal(self.state / "m/journal", bytes.fromhex(status["mirror"]))
+            return not (log.marks or log.everything)
+
+        self.wait("rid of its marks", is_empty)
 
     def kill(self) -> None:
         """kill -9 of all of its processes at once."""
@@ -467,6 +493,10 @@ class TwoNodes:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if error is not None:
+            for node in self.nodes:
+                with contextlib.suppress(OSError):  # Its disk may be dead.
+                    error.add_note(f"---- the log of node {node.number}\n{node.log()}")
         with contextlib.ExitStack() as steps:  # The last one runs first, and each runs even if another has failed.
             for node in self.nodes:
                 steps.callback(node.take_away)
@@ -483,7 +513,7 @@ class TwoNodes:
 
 @contextlib.contextmanager
 def mutated(folder: Path, lines: str) -> Iterator[None]:
-    """Inside, Python processes that start run `lines` first: a safeguard taken away, or a death at some line."""
+    """Inside, all Python processes but farmctl run `lines` first: a safeguard taken away, or a death at a line."""
     (folder / "sitecustomize.py").write_text(lines)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)

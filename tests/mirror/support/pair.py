@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+import os
 import select
 import signal
 import socket
@@ -11,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -94,6 +96,18 @@ class EngineProcess:
             self.process.wait(DEADLINE_S)
         except subprocess.TimeoutExpired:
             self.kill()
+
+
+def stop(pid: int) -> None:
+    """Stop a process, and wait until each of its threads stands still: the signal alone only begins that."""
+    os.kill(pid, signal.SIGSTOP)
+    end = time.monotonic() + DEADLINE_S
+    while True:
+        with suppress(FileNotFoundError, ProcessLookupError):  # A thread has just ended.
+            if all(") T " in (task / "stat").read_text() for task in Path(f"/proc/{pid}/task").iterdir()):
+                return
+        assert time.monotonic() < end, f"process {pid} does not stop"
+        time.sleep(0.002)
 
 
 def connected() -> tuple[socket.socket, socket.socket]:
