@@ -18,6 +18,7 @@ from tests.mirror.test_loss import Writer
 from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(4, group="variants")
 
 
 def _change(node: MirrorNode, **settings: Any) -> None:
@@ -69,6 +70,7 @@ asyncio.run(claim(*map(pathlib.Path, sys.argv[1:])))
 """
 
 
+@rotates
 def test_the_witness_grants_a_claim_only_with_the_keys_of_the_node_that_it_names() -> None:
     with TwoNodes("mak", arbiter="witness:10.93.0.1:7900") as nodes:
         nodes.start_witness()
@@ -97,6 +99,7 @@ FailoverCheck.refuse_swap = refuse_swap
 """
 
 
+@rotates
 def test_a_swap_ends_by_itself_when_a_witness_that_died_after_the_check_is_back(tmp_path: Path) -> None:
     checked = tmp_path / "checked"
     with TwoNodes("mab", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as pool:
@@ -143,6 +146,7 @@ Mounting._run_resync = run_resync
 """
 
 
+@rotates
 def test_a_late_grant_lets_no_write_return_that_a_peer_in_sync_lacks(tmp_path: Path) -> None:
     lost = tmp_path / "lost"
     with TwoNodes("mal", arbiter="witness:10.93.0.1:7900", peer_timeout_s=30, hold_s=90) as nodes:
@@ -172,6 +176,7 @@ def test_a_late_grant_lets_no_write_return_that_a_peer_in_sync_lacks(tmp_path: P
         assert writer.error is None
 
 
+@rotates
 def test_a_file_that_the_nodes_do_not_share_is_noticed_until_both_name_another() -> None:
     with TwoNodes("maf") as nodes:
         one, two = nodes.nodes
@@ -194,6 +199,7 @@ def test_a_file_that_the_nodes_do_not_share_is_noticed_until_both_name_another()
 
 
 @pytest.mark.parametrize(("number", "key", "value"), [(1, "ack", "async"), (2, "arbiter", "operator")])
+@rotates
 def test_settings_that_can_lose_writes_are_shown_and_need_a_word(number: int, key: str, value: str) -> None:
     with TwoNodes("mas") as nodes:
         one, two = nodes.nodes
@@ -210,6 +216,7 @@ def _ask_from_now(node: MirrorNode, arbiter: str) -> None:
     node.wait(f"asking {arbiter}", lambda status: status["arbiter"] == arbiter)
 
 
+@rotates
 def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
     with TwoNodes("mar") as nodes:
         one, two = nodes.nodes
@@ -227,6 +234,7 @@ def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+@rotates
 def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy(restarts: bool) -> None:
     witness = "witness:10.93.0.1:7900"
     with TwoNodes("maw", arbiter=witness) as nodes:
@@ -249,6 +257,7 @@ def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_sta
         assert "while the nodes asked another arbiter" in two.refused("promote")
 
 
+@rotates
 def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() -> None:
     with TwoNodes("mag") as nodes:
         one, two = nodes.nodes
@@ -265,6 +274,7 @@ def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() 
         assert (one.data / "file").read_text() == "kept"
 
 
+@rotates
 def test_a_forced_promotion_behind_a_cut_cable_does_not_end_the_primary_later() -> None:
     with TwoNodes("mac", arbiter="witness:10.93.0.1:7900") as nodes:
         one, two = nodes.nodes
@@ -277,6 +287,7 @@ def test_a_forced_promotion_behind_a_cut_cable_does_not_end_the_primary_later() 
         assert one.wait_in_sync()["role"] == "primary"
 
 
+@rotates
 def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
     with TwoNodes("mae", arbiter="operator") as nodes:
         begin(nodes)
@@ -298,6 +309,7 @@ def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
         nodes.one.wait("without trouble", lambda status: not status["trouble"])
 
 
+@rotates
 def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without_a_word() -> None:
     with TwoNodes("mao") as nodes:
         one, two = nodes.nodes
@@ -311,6 +323,7 @@ def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without
 
 
 @pytest.mark.parametrize("arbiter", ["operator", "file:{}/another"])
+@rotates
 def test_a_primary_whose_claim_waits_for_a_dead_witness_changes_its_arbiter(arbiter: str) -> None:
     with TwoNodes("map", arbiter="witness:10.93.0.1:7900", hold_s=90) as nodes:
         one, two = nodes.nodes

@@ -26,6 +26,7 @@ from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(6, group="variants")
 
 
 def _keep_busy(node: MirrorNode) -> None:
@@ -35,6 +36,7 @@ def _keep_busy(node: MirrorNode) -> None:
     threading.Timer(1.0, os.kill, (agent, signal.SIGCONT)).start()
 
 
+@rotates
 def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_way_back() -> None:
     """Such a file system does not even tell the size of an open file."""
     with TwoNodes("exs", second="ext4", disk=Xfs) as nodes:
@@ -59,6 +61,7 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
         equal(nodes, two)
 
 
+@rotates
 def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
     with TwoNodes("exi", second="ext4", disk=Xfs) as nodes:
         one, two = nodes.nodes
@@ -72,6 +75,7 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         assert "until its file system is repaired" in why
 
 
+@rotates
 def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> None:
     with TwoNodes("exp", second="ext4", disk=Xfs) as nodes:
         one, two = nodes.nodes
@@ -87,6 +91,7 @@ def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> No
 
 
 @pytest.mark.parametrize("order", ["stop", "demote"])
+@rotates
 def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) -> None:
     with TwoNodes("exo", second="ext4", disk=Xfs) as nodes:
         one, two = nodes.nodes
@@ -103,6 +108,7 @@ def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) 
         one.wait("not primary", lambda status: status["role"] in ("waiting", "stopped"))
 
 
+@rotates
 def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_node_runs_on() -> None:
     with TwoNodes("exr", disks=DISKS, second="ext4", disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         one, two = nodes.nodes
@@ -139,6 +145,7 @@ def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_nod
         equal(nodes, two)
 
 
+@rotates
 def test_a_target_does_not_blame_its_own_disk_for_an_error_of_the_primary() -> None:
     with TwoNodes("exb", second="ext4", disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         one, two = nodes.nodes
@@ -167,6 +174,7 @@ def _stop_behind_mkdir(pid: int) -> None:
     until("it is in mkdirat()", is_caught)
 
 
+@rotates
 def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() -> None:
     """The directory is made, and the data path cannot look at it any more."""
     with TwoNodes("exc", second="ext4", disk=Xfs) as nodes:
@@ -190,6 +198,7 @@ def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() ->
         assert (two.wal / "before").read_bytes() == b"good"
 
 
+@rotates
 def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() -> None:
     """`umount -A -l DEVICE` does that. No resync can reach this copy then."""
     with TwoNodes("eum") as nodes:
@@ -203,6 +212,7 @@ def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() 
 
 
 @pytest.mark.parametrize(("size", "at"), [(1 << 20, 8192), (3000, 100), (70_000, 69_900)])
+@rotates
 def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> None:
     """The kernel reads a block before it writes a part of it, as at the end of a file."""
     with TwoNodes("ebt", disks=DISKS, disk=Btrfs) as nodes:
@@ -222,6 +232,7 @@ def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> N
 
 
 @pytest.mark.parametrize("change", ["zeros", "hole", "shrinks", "grows"])
+@rotates
 def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(change: str) -> None:
     """The kernel also reads that block to cut a file off in it, or to make the file longer."""
     with TwoNodes("ebz", disks=DISKS, disk=Btrfs) as nodes:
@@ -242,6 +253,7 @@ def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(ch
 
 
 @pytest.mark.parametrize(("damaged", "change"), [("folder/table", "write"), ("folder", "write"), ("folder", "unlink")])
+@rotates
 def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(damaged: str, change: str) -> None:
     """Opening by handle answers ESTALE for both."""
     with TwoNodes("ebi", second="ext4") as nodes:
@@ -272,6 +284,7 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         assert f"the first is {one.places['wal']}" in status["trouble"]
 
 
+@rotates
 def test_a_target_names_the_error_of_its_disk() -> None:
     """An ext4 that has shut down still answers `stat`, and is not mounted read-only."""
     with TwoNodes("exn", second="ext4") as nodes:
@@ -285,6 +298,7 @@ def test_a_target_names_the_error_of_its_disk() -> None:
         assert status["has_disk_trouble"]
 
 
+@rotates
 def test_a_read_only_target_does_not_cut_the_pause_between_resyncs_short() -> None:
     def has_paused(status: dict[str, Any]) -> bool:
         tries = [datetime.fromisoformat(each["at"]) for each in status["events"] if "resync.started" in each["type"]]

@@ -33,6 +33,7 @@ from tests.mirror.support.power import unmount
 from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(10, group="variants")
 
 
 def _cover(node: MirrorNode, code: int = 0) -> str:
@@ -72,6 +73,7 @@ def test_programs_find_the_directory_empty_where_the_node_is_not_primary() -> No
         assert is_covered(one.places["data"])
 
 
+@rotates
 def test_a_server_that_boots_covers_before_its_services_start() -> None:
     with TwoNodes("mcb") as nodes:
         one, two = nodes.nodes
@@ -92,6 +94,7 @@ def test_a_server_that_boots_covers_before_its_services_start() -> None:
 
 
 @pytest.mark.parametrize(("chosen", "rows"), [(0, "rows, and more"), (1, "rows")])
+@rotates
 def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen(chosen: int, rows: str) -> None:
     with TwoNodes("mcl") as nodes:
         one = nodes.one
@@ -120,6 +123,7 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
             node.wait("without doubt", lambda status: "promote either node" in status["why"])
 
 
+@rotates
 def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> None:
     with TwoNodes("mct", second="tmpfs") as nodes:
         one = nodes.one
@@ -141,6 +145,7 @@ def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> No
 
 
 @pytest.mark.parametrize("fault", ["no settings", "no directory"])
+@rotates
 def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) -> None:
     with TwoNodes("mcf") as nodes:
         one = nodes.one
@@ -166,7 +171,7 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
 
 
 @pytest.mark.parametrize("how", ["by hand", "stopped", "no real boot", "running"])
-@pytest.mark.rotates(1)
+@rotates
 def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str) -> None:
     """Only the boot of a server whose mirror was running needs no comparison."""
     plan = "log" if how == "running" else "compare"
@@ -197,6 +202,7 @@ def _boot(node: MirrorNode) -> None:
     assert [error for _, error in cover_all(node.state)] == [None]
 
 
+@rotates
 def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
     with TwoNodes("mco") as nodes:
         one, two = nodes.nodes
@@ -211,6 +217,7 @@ def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
 
 
 @pytest.mark.parametrize("reboots", [False, True])
+@rotates
 def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked(reboots: bool) -> None:
     with TwoNodes("mcw") as nodes:
         one, two = nodes.nodes
@@ -238,6 +245,7 @@ shutdown._jobs = lambda: {jobs}
 
 
 @pytest.mark.parametrize("jobs", [{}, {"shutdown.target": False}], ids=["systemctl stop", "shutdown"])
+@rotates
 def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
     tmp_path: Path, jobs: dict[str, bool]
 ) -> None:
@@ -263,6 +271,7 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
         assert not (folder / UNWATCHED).exists()
 
 
+@rotates
 def test_the_command_that_covers_notes_a_missing_cover() -> None:
     with TwoNodes("mcn") as nodes:
         begin(nodes)
@@ -304,6 +313,7 @@ def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path
         subprocess.run(["umount", str(well)], check=True)
 
 
+@rotates
 def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> None:
     with TwoNodes("mcu", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -319,6 +329,7 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
         one.wait("telling of it", lambda status: "mirror.mounted-again" in {each["type"] for each in status["events"]})
 
 
+@rotates
 def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() -> None:
     with TwoNodes("mcw") as nodes:
         two, place = nodes.two, nodes.two.places["data"]
@@ -339,6 +350,7 @@ def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() 
         equal(nodes, two)
 
 
+@rotates
 def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> None:
     """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:
@@ -353,6 +365,7 @@ def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> 
     ("uncover", "chosen", "rows"),
     [("umount {0}; umount {0}", 0, "an old backup"), ("mount --bind {backing} {0}", 1, "rows")],
 )
+@rotates
 def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
     uncover: str, chosen: int, rows: str
 ) -> None:
@@ -389,6 +402,7 @@ covers.refuse_if_inside = lambda *places: None
 """A mount then begins before the primary steps down, and ends afterwards."""
 
 
+@rotates
 def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path: Path) -> None:
     with mutated(tmp_path, _MOUNTS_SLOWLY), TwoNodes("mci", "--image", "64M") as nodes:
         one = nodes.one
@@ -414,6 +428,7 @@ covers.refuse_if_inside = lambda *places: (time.sleep(3), look(*places))
 """As on a busy server with many programs."""
 
 
+@rotates
 def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Path) -> None:
     """Nobody counts its copy as equal or promotes it meanwhile."""
     with mutated(tmp_path, _LOOKS_SLOWLY), TwoNodes("mcw") as nodes:
@@ -449,7 +464,7 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
 
 
 @pytest.mark.parametrize("instead", ["nothing", "a link", "an empty folder"])
-@pytest.mark.rotates(1)
+@rotates
 def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out(instead: str) -> None:
     with TwoNodes("mcm", second="tmpfs", below="pg") as nodes:
         one, two = nodes.nodes
@@ -473,6 +488,7 @@ def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
 
 
+@rotates
 def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again() -> None:
     with TwoNodes("mcn", second="tmpfs", below="pg") as nodes:
         one = nodes.one
@@ -491,6 +507,7 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
         equal(nodes, one)
 
 
+@rotates
 def test_an_empty_directory_at_the_old_path_of_a_primarys_is_left_alone() -> None:
     with TwoNodes("mce", second="tmpfs", below="pg") as nodes:
         one = nodes.one
@@ -527,7 +544,7 @@ def _other_disk(over: Path) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("above", ["", "..", "../.."])
-@pytest.mark.rotates(1)
+@rotates
 def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: str) -> None:
     """An administrator moves the database to a larger disk, and mounts that at the directory or above it."""
     with TwoNodes("mch", second="tmpfs", below="pg") as nodes:
@@ -575,6 +592,7 @@ def test_a_new_disk_over_the_cover_of_a_lost_one_does_not_hinder_the_removal(tmp
     assert not folder.exists()
 
 
+@rotates
 def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
     with TwoNodes("mci", "--image", "64M") as nodes:
         one = nodes.one
@@ -593,6 +611,7 @@ def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
 
 
 @pytest.mark.parametrize("order", ["start", "remove"])
+@rotates
 def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(order: str) -> None:
     with TwoNodes("mcl", second="tmpfs", below="pg") as nodes:
         two = nodes.two
@@ -611,6 +630,7 @@ def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")])
+@rotates
 def test_a_program_in_a_mount_that_was_detached_is_named(options: tuple[str, ...]) -> None:
     with TwoNodes("mcz", *options) as nodes:
         one = nodes.one
@@ -625,6 +645,7 @@ def test_a_program_in_a_mount_that_was_detached_is_named(options: tuple[str, ...
         one.ctl("swap")
 
 
+@rotates
 def test_a_stopped_mirror_does_not_keep_its_file_system_in_use() -> None:
     """So it can be checked or replaced. Who deletes the mirror's folder by hand then deletes none of its files."""
     with TwoNodes("mcd", disks={2: "256M"}) as nodes:
@@ -712,6 +733,7 @@ def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Pa
     assert not state.exists()
 
 
+@rotates
 def test_a_mirror_whose_settings_were_moved_away_is_covered() -> None:
     with TwoNodes("mcm") as nodes:
         one = nodes.one

@@ -78,6 +78,7 @@ def test_sqlite_keeps_every_commit_at_the_copy() -> None:
         assert differences(pair.backing, pair.copy) == []
 
 
+@pytest.mark.rotates(1, group="postgresql")
 def test_postgresql_runs_on_the_mirror_and_on_its_copy() -> None:
     with Pair() as pair:
         pair.join()
@@ -101,6 +102,7 @@ def test_postgresql_runs_on_the_mirror_and_on_its_copy() -> None:
             assert as_postgres(*ask, "SELECT count(*), sum(delta) FROM pgbench_history") == before
 
 
+@pytest.mark.rotates(1, group="postgresql")
 def test_postgresql_loses_no_commit_when_the_primary_node_is_killed() -> None:
     with Pair() as pair:
         pair.join()

@@ -21,6 +21,7 @@ from tests.mirror.support.pair import stop
 from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(4, group="variants")
 
 MB = 1 << 20
 OPERATIONS = int(os.environ.get("FARMD_MIRROR_OPERATIONS", "1500"))
@@ -37,6 +38,7 @@ def _mounted(node: MirrorNode) -> list[bool]:
 
 
 @pytest.mark.parametrize("second", ["tmpfs", "ext4"])
+@pytest.mark.rotates(1)
 def test_a_whole_life(second: str) -> None:
     with TwoNodes("mdl", second=second) as nodes:
         one, two = nodes.nodes
@@ -80,6 +82,7 @@ def test_a_whole_life(second: str) -> None:
         assert differences(one.wal, two.wal) == []
 
 
+@rotates
 def test_the_directories_are_two_file_systems_to_programs() -> None:
     with TwoNodes("mdf", second="ext4", disks={1: "64M", 2: "64M"}) as nodes:
         one, two = nodes.nodes
@@ -106,6 +109,7 @@ def test_the_directories_are_two_file_systems_to_programs() -> None:
         equal(nodes)
 
 
+@rotates
 def test_what_differs_is_told_by_its_whole_path_and_repaired() -> None:
     with TwoNodes("mdv", second="ext4") as nodes:
         one, two = nodes.nodes
@@ -123,6 +127,7 @@ def test_what_differs_is_told_by_its_whole_path_and_repaired() -> None:
         equal(nodes)
 
 
+@rotates
 def test_exclusions_count_in_their_directory() -> None:
     patterns = ("--exclude", "*.tmp", "--exclude", "wal:/cache", "--exclude", "data:*.log")
     with TwoNodes("mde", *patterns, second="ext4") as nodes:
@@ -154,6 +159,7 @@ def test_exclusions_count_in_their_directory() -> None:
 # ---- all directories, or none ----
 
 
+@rotates
 def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
     with TwoNodes("mdp", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -177,6 +183,7 @@ def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
         assert (two.wal / "file").read_text() == "x"
 
 
+@rotates
 def test_a_directory_in_use_keeps_all_of_them() -> None:
     with TwoNodes("mdu", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -206,7 +213,7 @@ def _never_some_for_long(node: MirrorNode, pid: int) -> None:
 
 
 @pytest.mark.parametrize("who", ["agent", "data path", "both"])
-@pytest.mark.rotates(1)
+@rotates
 def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> None:
     with TwoNodes("mdk", second="ext4") as nodes:
         one, two = nodes.nodes
@@ -262,6 +269,7 @@ kernel_mounts.bind = last
 """
 
 
+@rotates
 def test_both_processes_die_between_two_mounts(tmp_path: Path) -> None:
     """The directory that was mounted is dead, so nobody writes into one of them; the next start puts it right."""
     with TwoNodes("mdm", second="ext4") as nodes:
@@ -320,6 +328,7 @@ def _act(planners: list[Planner], actors: list[Actor], count: int, plain: list[A
 
 
 @pytest.mark.parametrize("seed", [1, 2])
+@rotates
 def test_random_operations_in_both_at_once(seed: int) -> None:
     with TwoNodes("mdr", second="ext4") as nodes:
         one, two = nodes.nodes
@@ -352,6 +361,7 @@ def test_random_operations_in_both_at_once(seed: int) -> None:
 # ---- what create and the nodes refuse ----
 
 
+@rotates
 def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
     with TwoNodes("mdn", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -366,6 +376,7 @@ def test_nodes_whose_directories_have_other_names_do_not_replicate() -> None:
         assert (two.backing / "log/own").exists()
 
 
+@rotates
 def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
     with TwoNodes("mdi", "--image", "32M", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -380,6 +391,7 @@ def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
         assert "this node has an image in wal, its first directory, the peer has an image in data" in status["trouble"]
 
 
+@rotates
 def test_a_start_without_one_of_the_directories_is_refused() -> None:
     with TwoNodes("mdm", second="tmpfs") as nodes:
         one = nodes.one

@@ -25,6 +25,7 @@ from tests.mirror.support.power import VolatileDisk
 from tests.mirror.support.volatile import SICK
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(6, group="variants")
 
 DISKS = {1: "256M", 2: "256M"}
 TABLE = SICK * 50_000
@@ -58,6 +59,7 @@ def on_disk(path: Path) -> bytes:
         os.close(fd)
 
 
+@rotates
 def test_a_copy_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> None:
     with TwoNodes("eio", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
         begin(nodes)
@@ -92,7 +94,7 @@ def kill_receiver(node: MirrorNode) -> None:
 
 
 @pytest.mark.parametrize("how", ["receiver killed", "stopped", "killed", "killed, and all is compared"])
-@pytest.mark.rotates(1)
+@rotates
 def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str) -> None:
     with TwoNodes("eif", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -116,6 +118,7 @@ def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str)
         assert on_disk(two.data / "table") == TABLE
 
 
+@rotates
 def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None:
     with TwoNodes("eig", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -128,6 +131,7 @@ def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None
         assert "its disk failed a read or a write" in two.refused("promote")
 
 
+@rotates
 def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> None:
     with TwoNodes("eia", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -152,6 +156,7 @@ def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> N
         assert on_disk(one.data / "table") == TABLE
 
 
+@rotates
 def test_verify_sees_what_the_disk_has() -> None:
     """The page cache of the secondary is right, its disk is not, and nobody has asked it to sync."""
     with TwoNodes("eiv", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
@@ -183,6 +188,7 @@ def test_a_primary_whose_disk_fails_a_write_hands_over() -> None:
         assert on_disk(one.data / "before")[:4] == b"good"
 
 
+@rotates
 def test_a_primary_whose_file_system_became_read_only_hands_over() -> None:
     """As ext4 does after an error. Names are refused then, and programs that never sync would get errors for ever."""
     with TwoNodes("epr", second="tmpfs") as nodes:
@@ -195,6 +201,7 @@ def test_a_primary_whose_file_system_became_read_only_hands_over() -> None:
         (two.wal / "new").mkdir()
 
 
+@rotates
 def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
     with TwoNodes("eb2", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -215,6 +222,7 @@ def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
         equal(nodes, two)
 
 
+@rotates
 def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> None:
     """Nothing of that was synced before, and Linux tells of the error only once."""
     with TwoNodes("eid", disks=DISKS, disk=VolatileDisk) as nodes:
@@ -228,6 +236,7 @@ def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> Non
         assert "its disk failed a read or a write" in two.refused("promote")
 
 
+@rotates
 def test_a_primary_whose_disk_dies_hands_over() -> None:
     """With all that the node keeps on it."""
     with TwoNodes("ehd", disks=DISKS, disk=VolatileDisk) as nodes:
@@ -243,6 +252,7 @@ def test_a_primary_whose_disk_dies_hands_over() -> None:
         write(two.data / "after", b"kept")
 
 
+@rotates
 def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> None:
     with TwoNodes("eiw", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -271,6 +281,7 @@ def fail_a_write_alone(nodes: TwoNodes) -> None:
     one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
 
 
+@rotates
 def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> None:
     with TwoNodes("eir", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -286,6 +297,7 @@ def test_a_failed_write_is_told_after_a_restart_before_anybody_is_promoted() -> 
         two.wait_in_sync()
 
 
+@rotates
 def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> None:
     with TwoNodes("eib", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = nodes.nodes
@@ -308,6 +320,7 @@ def follow(node: MirrorNode, advice: str) -> None:
             subprocess.run(["sh", "-c", command], check=True)
 
 
+@rotates
 def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
     with TwoNodes("ers", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -325,6 +338,7 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
         assert (two.wal / "file").read_bytes() == b"y"
 
 
+@rotates
 def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_out() -> None:
     """The agent's own mount of the copy inherits "read-only" when the agent starts."""
     with TwoNodes("erm", second="ext4") as nodes:
@@ -343,6 +357,7 @@ def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_ou
         write(two.wal / "file", b"x")
 
 
+@rotates
 def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
     with TwoNodes("erh", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -359,6 +374,7 @@ def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
         assert (two.wal / "file").read_bytes() == b"x"
 
 
+@rotates
 def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() -> None:
     with TwoNodes("erc", second="tmpfs") as nodes:
         begin(nodes)
@@ -373,6 +389,7 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
         nodes.one.wait("content", lambda status: not status["trouble"])
 
 
+@rotates
 def test_no_swap_or_promotion_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
     with TwoNodes("erw", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -388,6 +405,7 @@ def test_no_swap_or_promotion_goes_to_a_secondary_whose_file_system_is_read_only
         one.ctl("swap")
 
 
+@rotates
 def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
     with TwoNodes("erf") as nodes:
         two = nodes.two
@@ -403,6 +421,7 @@ def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
         assert "repair that disk" in why
 
 
+@rotates
 def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> None:
     with TwoNodes("ere", second="ext4") as nodes:
         two = nodes.two
@@ -413,6 +432,7 @@ def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> Non
         assert "read-only" in two.status()["trouble"]
 
 
+@rotates
 def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:
     with TwoNodes("ero", second="tmpfs") as nodes:
         one, two = nodes.nodes

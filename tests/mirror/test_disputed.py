@@ -14,6 +14,7 @@ from tests.mirror.test_disks import write
 from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 
 def dispute(nodes: TwoNodes) -> None:
@@ -26,7 +27,7 @@ def dispute(nodes: TwoNodes) -> None:
 
 
 @pytest.mark.parametrize("mishap", ["uncovered", "secondary dies", "primary dies"])
-@pytest.mark.rotates(1)
+@rotates
 def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str) -> None:
     with TwoNodes("dsp") as nodes:
         one, two = nodes.nodes
@@ -68,6 +69,7 @@ Resync.run = run
 
 
 @pytest.mark.parametrize("orders", [("swap",), ("demote", "promote")], ids=["swap", "demote"])
+@rotates
 def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
     tmp_path: Path, orders: tuple[str, ...]
 ) -> None:
@@ -91,6 +93,7 @@ def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
 
 
 @pytest.mark.parametrize("rots", ["secondary", "primary"])
+@rotates
 def test_a_resync_mends_a_difference_that_only_the_disk_has(rots: str) -> None:
     number = 1 if rots == "primary" else 2
     with TwoNodes("dsd", disks={number: "128M"}) as nodes:

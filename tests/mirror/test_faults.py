@@ -25,6 +25,7 @@ from tests.mirror.support.proxy import Proxy
 from tests.mirror.support.writing import lines, until, writing
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(6, group="variants")
 
 MB = 1 << 20
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
@@ -39,6 +40,7 @@ def engine_of(node: MirrorNode) -> int:
 # ---- processes ----
 
 
+@rotates
 def test_the_primary_without_its_data_path_steps_down_and_the_other_takes_over() -> None:
     with TwoNodes("fpe") as nodes:
         one, two = nodes.nodes
@@ -71,6 +73,7 @@ def test_the_primary_without_its_process_lets_the_other_take_over() -> None:
 
 
 @pytest.mark.parametrize("which", ["process", "data path"])
+@rotates
 def test_the_secondary_loses_a_process_and_the_application_writes_on(which: str) -> None:
     with TwoNodes("fsp") as nodes:
         one, two = nodes.nodes
@@ -91,6 +94,7 @@ def test_the_secondary_loses_a_process_and_the_application_writes_on(which: str)
         equal(nodes, one)
 
 
+@rotates
 def test_killed_in_the_middle_of_a_promotion_there_is_one_primary_with_everything() -> None:
     """Whenever the promoted node dies, one of the two can be promoted afterwards, and only with all of the data."""
     dice = random.Random(SEED)
@@ -140,6 +144,7 @@ def _can_lead(node: MirrorNode) -> bool:
 
 
 @pytest.mark.parametrize("victim", ["source", "target"])
+@rotates
 def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
     """A half-synced copy leads nobody; what was acknowledged alone is there when its node is back."""
     dice = random.Random(SEED)
@@ -179,6 +184,7 @@ def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
 
 
 @pytest.mark.parametrize("deaf", [1, 2])
+@rotates
 def test_a_one_way_cut_leaves_one_primary(deaf: int) -> None:
     with TwoNodes("fow", peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes
@@ -211,6 +217,7 @@ def through_a_proxy(tag: str, *, tls: bool = True, peer_timeout_s: float = 5.0) 
         yield nodes, proxy
 
 
+@rotates
 def test_a_slow_peer_slows_the_application_down_and_loses_nothing() -> None:
     with through_a_proxy("fsl") as (nodes, proxy):
         one, two = nodes.nodes
@@ -227,6 +234,7 @@ def test_a_slow_peer_slows_the_application_down_and_loses_nothing() -> None:
         equal(nodes, one)
 
 
+@rotates
 def test_a_wire_on_which_nothing_moves_holds_the_application_up_no_longer_than_is_configured() -> None:
     with through_a_proxy("fst", peer_timeout_s=2.0) as (nodes, proxy):
         one, _ = nodes.nodes
@@ -244,6 +252,7 @@ def test_a_wire_on_which_nothing_moves_holds_the_application_up_no_longer_than_i
         equal(nodes, one)
 
 
+@rotates
 def test_a_frozen_peer_holds_the_application_up_no_longer_than_is_configured() -> None:
     with TwoNodes("ffz", peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes
@@ -266,6 +275,7 @@ def test_a_frozen_peer_holds_the_application_up_no_longer_than_is_configured() -
         equal(nodes, one)
 
 
+@rotates
 def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() -> None:
     with TwoNodes("fna", arbiter="witness:10.93.0.1:7900", peer_timeout_s=2.0, hold_s=4.0) as nodes:
         one, two = nodes.nodes
@@ -290,6 +300,7 @@ def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() 
         equal(nodes, leader)
 
 
+@rotates
 def test_a_second_order_to_promote_says_who_does_not_answer() -> None:
     """It said "wait for the arbiter's answer", whatever had become of that."""
     with TwoNodes("fns", arbiter="witness:10.93.0.1:7900", peer_timeout_s=2.0) as nodes:
@@ -315,6 +326,7 @@ def _told_to_promote(node: MirrorNode) -> str:
 
 
 @pytest.mark.parametrize("tls", [True, False])
+@rotates
 def test_a_flipped_bit_ends_the_stream_and_not_the_data(tls: bool) -> None:
     with through_a_proxy("ffl", tls=tls) as (nodes, proxy):
         one, _ = nodes.nodes
@@ -330,6 +342,7 @@ def test_a_flipped_bit_ends_the_stream_and_not_the_data(tls: bool) -> None:
         equal(nodes, one)
 
 
+@rotates
 def test_flipped_bits_in_a_resync_only_delay_it() -> None:
     with through_a_proxy("ffr", tls=False) as (nodes, proxy):
         one, two = nodes.nodes
@@ -342,6 +355,7 @@ def test_flipped_bits_in_a_resync_only_delay_it() -> None:
         equal(nodes, one)
 
 
+@rotates
 def test_a_node_with_the_other_nodes_keys_does_not_start_and_says_why() -> None:
     with TwoNodes("fwk") as nodes:
         one, two = nodes.nodes
@@ -379,6 +393,7 @@ def room(node: MirrorNode) -> int:
     return found.f_bfree * found.f_frsize
 
 
+@rotates
 def test_two_disks_that_are_full_at_once_are_the_applications_error_and_nothing_else() -> None:
     """For root and for others: the primary writes into what ext4 reserves, and so does its peer."""
     with TwoNodes("ffp", disks={1: "64M", 2: "64M"}, disk=OrdinaryDisk) as nodes:
@@ -396,6 +411,7 @@ def test_two_disks_that_are_full_at_once_are_the_applications_error_and_nothing_
         equal(nodes, one)
 
 
+@rotates
 def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
     with TwoNodes("ffc", disks={1: "192M", 2: "384M"}, disk=OrdinaryDisk) as nodes:
         one = nodes.one
@@ -412,6 +428,7 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
         assert one.ctl("status", "--check")["trouble"] == ""
 
 
+@rotates
 def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_copy() -> None:
     with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0, standby_timeout_s=6) as nodes:
         one, two = nodes.nodes
@@ -440,6 +457,7 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
         equal(nodes, one)
 
 
+@rotates
 def test_a_full_disk_does_not_stop_a_failover() -> None:
     """A node's own files are on the disk that is full."""
     with TwoNodes("fff", disks={1: "64M", 2: "64M"}) as nodes:
@@ -460,6 +478,7 @@ def test_a_full_disk_does_not_stop_a_failover() -> None:
         equal(nodes, two)
 
 
+@rotates
 def test_a_cable_that_is_pulled_in_a_failback_from_the_log() -> None:
     """Nothing comes back, not even an error; the application goes on, and the next failback takes up where it can."""
     with TwoNodes("fcb") as nodes:
@@ -488,6 +507,7 @@ class StuckDisk(Disk):
         raise OSError(errno.EBUSY, "it is stuck")
 
 
+@rotates
 def test_no_process_is_left_behind_by_a_test_whose_disks_cannot_be_unmounted() -> None:
     nodes = TwoNodes("fsd", disks={1: "64M", 2: "64M"}, disk=StuckDisk)
     with pytest.raises(OSError, match="it is stuck"), nodes:

@@ -10,6 +10,7 @@ import pytest
 from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 SAYS_NOTHING_OF_FILES = """
 from farmd.mirror.connection.peer import MirrorPeer
@@ -38,6 +39,7 @@ def test_an_empty_node_is_refused_while_its_peer_has_files_or_is_away() -> None:
         assert (one.data / "base/table").read_text() == "rows"
 
 
+@rotates
 def test_with_force_a_mirror_begins_empty() -> None:
     with TwoNodes("fcf") as nodes:
         (nodes.two.data / "old").touch()
@@ -46,6 +48,7 @@ def test_with_force_a_mirror_begins_empty() -> None:
         assert list(nodes.two.data.iterdir()) == []
 
 
+@rotates
 def test_an_empty_mirror_begins_beside_an_earlier_release(tmp_path: Path) -> None:
     with mutated(tmp_path, SAYS_NOTHING_OF_FILES), TwoNodes("fco") as nodes:
         begin(nodes)

@@ -118,6 +118,7 @@ def run_the_first_release(one: Node, two: Node, arbiter: str, *, image: bool) ->
 
 
 @pytest.mark.parametrize(("kind", "image"), [("witness", False), ("operator", True), ("file", False)])
+@pytest.mark.rotates(1)
 def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(nodes, first, kind, image):
     one, two = nodes
     folder, address = one.home.parent, free_address()

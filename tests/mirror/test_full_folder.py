@@ -20,6 +20,7 @@ from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 
 class WithFolderApart(VolatileDisk):
@@ -49,6 +50,7 @@ def full(node: MirrorNode) -> Iterator[None]:
     shutil.rmtree(ballast)
 
 
+@rotates
 def test_a_new_mirror_without_room_for_its_log_says_so_and_starts_when_there_is_room() -> None:
     with TwoNodes("ffn", disks=DISKS, disk=WithFolderApart) as nodes:
         two = nodes.two
@@ -65,6 +67,7 @@ def test_a_new_mirror_without_room_for_its_log_says_so_and_starts_when_there_is_
         assert not two.status()["trouble"]
 
 
+@rotates
 def test_a_node_remembers_that_its_disk_lost_a_write() -> None:
     with TwoNodes("ffu", disks=DISKS, disk=WithFolderApart, peer_timeout_s=3.0) as nodes:
         one, two = nodes.nodes
@@ -81,6 +84,7 @@ def test_a_node_remembers_that_its_disk_lost_a_write() -> None:
 
 
 @pytest.mark.parametrize("how", ["by its own file", "by the primary"])
+@rotates
 def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
     with TwoNodes("ffv", disks=DISKS, disk=WithFolderApart) as nodes:
         one, two = nodes.nodes
@@ -103,6 +107,7 @@ def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
         two.wait("knowing it again", lambda status: "found 1 difference" in status["trouble"])
 
 
+@rotates
 def test_everything_is_compared_and_mended_without_a_memo(tmp_path: Path) -> None:
     """On most servers /tmp is on the same disk, so it takes no file either."""
     no_tmp = "import tempfile; tempfile.tempdir = '/nonexistent'"

@@ -110,6 +110,7 @@ SecondarySide.stop, target.on_done = stop_slowly, lambda *_: None
 
 
 @pytest.mark.parametrize("written", ["never", "before the resync", "into the stream"])
+@pytest.mark.rotates(1)
 def test_an_interrupted_resync_leaves_a_copy_half_synced_only_if_it_has_changed(tmp_path: Path, written: str) -> None:
     with TwoNodes("hsy") as nodes:
         one, two = nodes.nodes

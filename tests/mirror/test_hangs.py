@@ -31,6 +31,7 @@ from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import DISKS, Btrfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(3, group="variants")
 
 DEADLOCK_S = 8
 """What the agent makes of the times in `impatient`."""
@@ -51,6 +52,7 @@ def impatient(tag: str) -> TwoNodes:
     return TwoNodes(tag, disks={1: "128M"}, peer_timeout_s=1.0, disk_timeout_s=36, hold_s=2.0, freeze_s=1.0)
 
 
+@rotates
 def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as program, mutated(tmp_path, LOCKS_TWICE), impatient("hdl") as nodes:
         one, two = nodes.nodes
@@ -64,6 +66,7 @@ def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> N
         assert (two.data / "before").read_bytes() == b"committed"
 
 
+@rotates
 def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> None:
     """One thread waits to write the journal. The others sleep on locks meanwhile."""
     with ThreadPoolExecutor(1) as program, impatient("hsd") as nodes:
@@ -84,6 +87,7 @@ def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> No
         one.wait("rid of it", lambda status: "hangs" not in status["trouble"])  # The agent looks once a second.
 
 
+@rotates
 def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() -> None:
     """The activity log is on another disk, so the data path answers the agent all the time."""
     with (
@@ -147,6 +151,7 @@ def takes_over(nodes: TwoNodes, waiting: Future[None]) -> None:
 
 
 @pytest.mark.parametrize("by", ["itself", "swap"])
+@pytest.mark.rotates(1)
 def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(by: str) -> None:
     with (
         ThreadPoolExecutor(1) as program,
@@ -176,6 +181,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")], ids=["files", "image"])
+@rotates
 def test_a_primary_whose_only_disk_answers_nothing_hands_over(options: tuple[str, ...]) -> None:
     with (
         ThreadPoolExecutor(1) as program,
@@ -207,6 +213,7 @@ NodeJournal.paths_that_differ, ChildProcess.do = paths_that_differ, do
 """
 
 
+@rotates
 def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp_path: Path) -> None:
     """Its receiving process starts slowly, too, as on a busy server."""
     with mutated(tmp_path, SLOW_SEARCH), TwoNodes("hss") as nodes:
@@ -223,6 +230,7 @@ def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp
         equal(nodes, one)
 
 
+@rotates
 def test_the_search_for_an_unreadable_folder_lists_only_folders_with_folders(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise each failback after an rmdir would read the names of all files."""
     with TwoNodes("hsl", second="ext4") as nodes:
@@ -261,6 +269,7 @@ def test_a_resync_removes_folders_however_deep_they_are_nested() -> None:
 
 
 @pytest.mark.parametrize("depth", [20, 128], ids=["too long to open", "too long to compare"])
+@rotates
 def test_a_resync_that_a_long_path_holds_up_names_it_and_the_way_out(depth: int) -> None:
     """The data path must search for the name that a file has left."""
     with TwoNodes("hlp") as nodes:
@@ -302,6 +311,7 @@ snapshot.share_tree = share_tree
 """
 
 
+@rotates
 def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> None:
     """As with many files. The primary tries again meanwhile, and no try may begin the snapshot anew."""
     with mutated(tmp_path, SLOW_SNAPSHOT), TwoNodes("hss", disks=DISKS, disk=Btrfs) as nodes:
@@ -328,6 +338,7 @@ Resync.run_pass = run_pass
 """
 
 
+@rotates
 def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_between_the_tries(tmp_path: Path) -> None:
     delay = tmp_path / "delay"
     delay.write_text("600")
@@ -349,6 +360,7 @@ def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_betwee
         equal(nodes, one)
 
 
+@rotates
 def test_both_nodes_name_the_frozen_disk_of_the_secondary() -> None:
     with TwoNodes("hfs", second="ext4", peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes

@@ -24,6 +24,7 @@ from tests.mirror.support.nodes import TwoNodes, begin, equal
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 _BEFORE = """
 import ctypes, os, sys, threading, time
@@ -187,6 +188,7 @@ def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
     assert _refusal(data) == ""
 
 
+@rotates
 def test_a_swap_names_a_loop_device_and_a_map() -> None:
     with TwoNodes("mhl") as nodes:
         one = nodes.one
@@ -201,6 +203,7 @@ def test_a_swap_names_a_loop_device_and_a_map() -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "32M")], ids=["files", "image"])
+@rotates
 def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_again(options: tuple[str, ...]) -> None:
     with TwoNodes("mhf", *options) as nodes:
         one = nodes.one
@@ -226,6 +229,7 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "32M")], ids=["files", "image"])
+@rotates
 def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tuple[str, ...]) -> None:
     with TwoNodes("mro", *options) as nodes:
         one = nodes.one
@@ -240,6 +244,7 @@ def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tu
 
 
 @pytest.mark.parametrize("how", ["kill -9", "umount -f"])
+@rotates
 def test_a_promotion_names_the_programs_that_stayed_in_the_dead_mount(how: str, tmp_path: Path) -> None:
     with TwoNodes("mdm") as nodes:
         one = nodes.one

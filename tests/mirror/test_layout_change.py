@@ -22,6 +22,7 @@ from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutat
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 _DIES_AT_STEP = """
 import os, sys
@@ -110,6 +111,7 @@ def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path
             assert (node.second / "wal/new").read_text() == "committed, too"
 
 
+@rotates
 def test_a_directory_that_is_in_use_is_not_added_and_the_mirror_serves_as_before() -> None:
     with TwoNodes("mlu") as nodes:
         one, two = nodes.nodes
@@ -131,6 +133,7 @@ def test_a_directory_that_is_in_use_is_not_added_and_the_mirror_serves_as_before
         assert one.wait_in_sync()["last_resync"]["plan"] == "log"
 
 
+@rotates
 def test_a_sandboxed_service_follows_the_mounts_of_a_mirror_to_its_removal() -> None:
     """farmd itself is such a service. A dead mount in its namespace made `module add` fail after `module remove`."""
     with TwoNodes("mlp", disks={1: "256M"}) as nodes:

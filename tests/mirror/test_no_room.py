@@ -24,11 +24,13 @@ from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import Btrfs, Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(3, group="variants")
 
 DISKS = {1: "320M", 2: "320M"}
 
 
 @pytest.mark.parametrize("options", [(), ("--zero-range", "--keep-size")], ids=["longer", "zeroed"])
+@rotates
 def test_an_fallocate_that_finds_no_room_leaves_both_copies_equal(options: tuple[str, ...]) -> None:
     with TwoNodes("nfa", disks=DISKS) as nodes:
         one = nodes.one
@@ -48,6 +50,7 @@ class FewInodes(Disk):
         self.mount()
 
 
+@rotates
 def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
     with TwoNodes("nin", disks={2: "128M"}, disk=FewInodes, peer_timeout_s=2.0) as nodes:
         one, two = nodes.nodes
@@ -59,6 +62,7 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
         two.wait("naming it", lambda status: "is full, so this copy is not brought" in status["trouble"])
 
 
+@rotates
 def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forgets_that() -> None:
     with TwoNodes("nrs", disks={2: "64M"}) as nodes:
         one, two = nodes.nodes
@@ -87,6 +91,7 @@ def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forge
             node.wait("well", lambda status: not status["trouble"])
 
 
+@rotates
 def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
     """XFS takes 64 KiB in an attribute, ext4 one block."""
 
@@ -103,6 +108,7 @@ def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
         equal(nodes, one)
 
 
+@rotates
 def test_times_for_which_the_stream_has_no_room_are_equal_on_both_nodes() -> None:
     """Btrfs holds any time. Windows programs set the year 1601."""
     with TwoNodes("nti", disks=DISKS, disk=Btrfs) as nodes:
@@ -114,6 +120,7 @@ def test_times_for_which_the_stream_has_no_room_are_equal_on_both_nodes() -> Non
         equal(nodes, nodes.one)
 
 
+@rotates
 def test_a_node_follows_although_its_own_folder_is_full() -> None:
     """Its copy is on another disk, which has room."""
     nodes = TwoNodes("nfo")
@@ -133,6 +140,7 @@ def test_a_node_follows_although_its_own_folder_is_full() -> None:
         run("rm", "-rf", "--one-file-system", nodes.base)
 
 
+@rotates
 def test_with_full_folders_the_operators_primary_goes_on_alone_and_its_peer_is_promoted() -> None:
     nodes = TwoNodes("nop", arbiter="operator")
     one, two = nodes.nodes
@@ -188,6 +196,7 @@ def test_registers_are_written_on_a_full_disk_and_outlast_its_power(tmp_path: Pa
         disk.unmount()
 
 
+@rotates
 def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
     """Btrfs needs new room to overwrite a file, unless it is told otherwise while the file is empty."""
     with TwoNodes("nbt", disks={2: "320M"}, disk=Btrfs) as nodes:
@@ -200,6 +209,7 @@ def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
         assert (two.data / "before").read_bytes() == b"committed"
 
 
+@rotates
 def test_a_file_that_has_too_many_attributes_already_is_named_with_the_way_out() -> None:
     with TwoNodes("rxa", disks={1: "320M", 2: "320M"}, disk=Xfs) as nodes:
         one, two = nodes.nodes

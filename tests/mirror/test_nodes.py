@@ -16,10 +16,12 @@ from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(4, group="variants")
 
 MB = 1 << 20
 
 
+@rotates
 def test_a_first_primary_says_that_its_peer_lacks_everything() -> None:
     """What changed since is known to the byte, and says nothing: the peer has never had a copy."""
     with TwoNodes("mfp") as nodes:
@@ -102,6 +104,7 @@ def _goes_on(node: MirrorNode, done: list[int]) -> None:
     node.wait("writing", lambda _: len(done) > goal)
 
 
+@rotates
 def test_failback_while_the_application_writes() -> None:
     with TwoNodes("mfb") as nodes:
         one, two = nodes.nodes
@@ -160,6 +163,7 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
 
 
 @pytest.mark.parametrize("arbiter", [None, "operator"], ids=["file", "operator"])
+@rotates
 def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | None) -> None:
     with TwoNodes("gnw", arbiter=arbiter) as nodes:
         one, two = nodes.one, nodes.two
@@ -190,6 +194,7 @@ Resync.run = later
 """
 
 
+@rotates
 def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_tells_the_risk(tmp_path: Path) -> None:
     waits = tmp_path / "waits"
     disks = {2: "256M"}
@@ -211,6 +216,7 @@ def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_t
         two.wait("changed", lambda status: "there is only one consistent copy" in status["why"])
 
 
+@rotates
 def test_a_half_synced_copy_is_refused() -> None:
     with TwoNodes("mhs") as nodes:
         one, two = nodes.nodes
@@ -229,6 +235,7 @@ def test_a_half_synced_copy_is_refused() -> None:
         equal(nodes)
 
 
+@rotates
 def test_a_cut_cable_leaves_one_primary_and_a_mended_one_makes_both_equal() -> None:
     with TwoNodes("mcc") as nodes:
         one, two = nodes.nodes
@@ -243,6 +250,7 @@ def test_a_cut_cable_leaves_one_primary_and_a_mended_one_makes_both_equal() -> N
         equal(nodes)
 
 
+@rotates
 def test_verify_names_what_differs_and_resync_mends_it() -> None:
     with TwoNodes("mvr") as nodes:
         one, two = nodes.nodes
@@ -258,6 +266,7 @@ def test_verify_names_what_differs_and_resync_mends_it() -> None:
         equal(nodes)
 
 
+@rotates
 def test_a_directory_in_use_is_not_taken_away() -> None:
     with TwoNodes("muse") as nodes:
         one, _ = nodes.nodes
@@ -271,6 +280,7 @@ def test_a_directory_in_use_is_not_taken_away() -> None:
         assert one.status()["role"] != "primary"
 
 
+@rotates
 def test_an_empty_directory_in_its_place_is_not_taken_for_the_copy() -> None:
     with TwoNodes("mid") as nodes:
         one, two = nodes.nodes
@@ -292,6 +302,7 @@ def test_an_empty_directory_in_its_place_is_not_taken_for_the_copy() -> None:
         equal(nodes)
 
 
+@rotates
 def test_a_mount_that_only_the_node_sees_is_told() -> None:
     with TwoNodes("mpr") as nodes:
         one, two = nodes.nodes
@@ -307,6 +318,7 @@ def test_a_mount_that_only_the_node_sees_is_told() -> None:
         assert "another mount namespace" not in one.ctl("promote")["stderr"]
 
 
+@rotates
 def test_a_node_with_other_keys_is_refused() -> None:
     with TwoNodes("mky") as nodes:
         one, two = nodes.nodes
@@ -324,6 +336,7 @@ def _primary(nodes: TwoNodes) -> MirrorNode:
     return next(node for node in nodes.nodes if node.status()["role"] == "primary")
 
 
+@rotates
 def test_killed_at_any_moment_a_node_comes_back() -> None:
     """Either node dies in turn, in the midst of a resync too; the other serves on, and in the end both are equal."""
     with TwoNodes("mka") as nodes:
@@ -344,6 +357,7 @@ def test_killed_at_any_moment_a_node_comes_back() -> None:
         equal(nodes)
 
 
+@rotates
 def test_the_operators_word_moves_a_mirror_without_a_third_machine() -> None:
     with TwoNodes("mop", arbiter="operator") as nodes:
         one, two = nodes.nodes
@@ -359,6 +373,7 @@ def test_the_operators_word_moves_a_mirror_without_a_third_machine() -> None:
         equal(nodes)
 
 
+@rotates
 def test_a_running_mirror_goes_along_when_its_register_moves() -> None:
     with TwoNodes("mrm") as nodes:
         one, two = nodes.nodes
@@ -403,6 +418,7 @@ def test_two_of_three_voters_decide_and_without_them_nothing_is_acknowledged_alo
         one.wait("alone", lambda status: status["gate"] == "alone")
 
 
+@rotates
 def test_a_witness_decides_and_without_it_nothing_is_acknowledged_alone() -> None:
     with TwoNodes("mwi", arbiter="witness:10.93.0.1:7900") as nodes:
         one, two = nodes.nodes

@@ -25,6 +25,7 @@ from tests.mirror.support.writing import until
 from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(3, group="variants")
 
 MB = 1 << 20
 IMAGE = "farmd.image"
@@ -76,6 +77,7 @@ def test_what_is_excluded_stays_on_its_node_through_a_whole_life() -> None:
         assert (one.data / "live.tmp").exists()
 
 
+@rotates
 def test_nodes_that_exclude_different_things_do_not_replicate() -> None:
     with TwoNodes("mxu", "--exclude", "*.tmp") as nodes:
         one, two = nodes.nodes
@@ -90,6 +92,7 @@ def test_nodes_that_exclude_different_things_do_not_replicate() -> None:
         assert (two.data / "own.log").exists()
 
 
+@rotates
 def test_a_mistake_in_the_file_is_named_by_line_and_column() -> None:
     with TwoNodes("mxf", "--exclude", "*.tmp") as nodes:
         one = nodes.one
@@ -113,6 +116,7 @@ def _receiver(node: MirrorNode) -> Path:
     raise AssertionError("no process of this node is confined")
 
 
+@rotates
 def test_the_secondary_receives_in_a_cage_and_a_new_primary_leaves_it() -> None:
     with TwoNodes("mcg") as nodes:
         begin(nodes)
@@ -155,6 +159,7 @@ def _disk(node: MirrorNode) -> Iterator[None]:
         subprocess.run(["umount", "-l", place], check=False, capture_output=True)
 
 
+@rotates
 def test_a_directory_that_is_a_mount_point() -> None:
     nodes = TwoNodes("mmo")
     with _disk(nodes.one), _disk(nodes.two), nodes:
@@ -228,6 +233,7 @@ def test_an_image_through_failover_failback_and_swap() -> None:
         subprocess.run(["e2fsck", "-fn", str(one.data / IMAGE)], check=True, capture_output=True)
 
 
+@rotates
 def test_files_go_into_an_image_beside_another_directory_and_come_back() -> None:
     with TwoNodes("mip", "--image", "32M", second="tmpfs") as nodes:
         one, two = nodes.nodes
@@ -253,6 +259,7 @@ def _fill(path: Path) -> None:
             filler.write(bytes(MB))
 
 
+@rotates
 def test_an_image_that_a_full_disk_made_read_only_is_given_up_when_there_is_room() -> None:
     with TwoNodes("mia", "--image", "64M", disks={1: "128M", 2: "128M"}) as nodes:
         one, two = nodes.nodes
@@ -276,6 +283,7 @@ def test_an_image_that_a_full_disk_made_read_only_is_given_up_when_there_is_room
         assert (one.data / "before").read_text() == "kept"
 
 
+@rotates
 def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_is_full() -> None:
     with TwoNodes("mim", "--image", "64M") as nodes, ThreadPoolExecutor(1) as thread:
         one = nodes.one
@@ -298,6 +306,7 @@ def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_i
         ]
 
 
+@rotates
 def test_a_forced_demotion_ends_who_is_in_an_image() -> None:
     with TwoNodes("mif", "--image", "32M") as nodes:
         one, two = nodes.nodes
@@ -314,6 +323,7 @@ def test_a_forced_demotion_ends_who_is_in_an_image() -> None:
 
 
 @pytest.mark.parametrize("is_planned", [True, False], ids=["swap", "data path dies"])
+@rotates
 def test_a_frozen_image_ends_with_its_primary(is_planned: bool) -> None:
     with TwoNodes("mfz", "--image", "32M") as nodes:
         one, two = nodes.nodes
@@ -360,6 +370,7 @@ class _Acknowledged(threading.Thread):
             self.names.append(name)
 
 
+@rotates
 def test_what_an_fsync_in_the_image_acknowledged_is_there_after_a_kill() -> None:
     """The cable goes first, so that nothing acknowledged is on one node alone; FARMD_MIRROR_ACK=async must fail."""
     kills = int(os.environ.get("FARMD_MIRROR_KILLS", "2"))
@@ -388,6 +399,7 @@ def test_what_an_fsync_in_the_image_acknowledged_is_there_after_a_kill() -> None
             primary, other = other, primary
 
 
+@rotates
 def test_nodes_with_exclusions_fail_back_from_the_log_and_compare_all_when_these_change() -> None:
     with TwoNodes("fbx", "--exclude", "*.tmp", "--exclude", "/cache") as nodes:
         one, two = nodes.nodes

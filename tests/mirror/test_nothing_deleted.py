@@ -20,6 +20,7 @@ from tests.mirror.test_disks import write
 from tests.mirror.test_sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 MOUNTS_IN_THE_FOLDER = """
 from farmd.mirror.datapath import mount_places
@@ -65,6 +66,7 @@ def test_a_first_copy_sets_the_other_nodes_files_aside_once() -> None:
         assert (set_aside(one), set_aside(two)) == ([], [place])
 
 
+@rotates
 def test_without_room_the_first_copy_waits_for_a_person() -> None:
     with TwoNodes("nnr", disks={2: "128M"}) as nodes:
         one, two = nodes.nodes
@@ -98,6 +100,7 @@ def test_on_xfs_files_are_set_aside_without_room(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("agent", ["runs", "is stopped"])
+@rotates
 def test_what_a_program_wrote_on_an_uncovered_standby_is_set_aside(tmp_path: Path, agent: str) -> None:
     at_once = "from farmd.mirror.node.local import own_files\nown_files._NOTICED_WITHIN_NS = 0"
     with mutated(tmp_path, at_once * (agent == "is stopped")), TwoNodes("nsw") as nodes:
@@ -122,6 +125,7 @@ def test_what_a_program_wrote_on_an_uncovered_standby_is_set_aside(tmp_path: Pat
 
 
 @pytest.mark.parametrize("options", [(), ("--image", "64M")], ids=["files", "image"])
+@rotates
 def test_deleting_farmds_state_leaves_the_data_of_a_mirror_that_the_previous_release_ran(
     tmp_path: Path, options: tuple[str, ...]
 ) -> None:

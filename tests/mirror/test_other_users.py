@@ -29,6 +29,7 @@ from tests.mirror.support.nodes import Failed, TwoNodes, begin
 from tests.mirror.test_sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 USER = 4711
 SIZE = 16 << 20
@@ -215,6 +216,7 @@ def test_an_image_keeps_the_restrictions_of_its_disk(top: Path) -> None:
     assert os.statvfs(top / "15/main").f_flag & HARMLESS == HARMLESS
 
 
+@rotates
 def test_each_directory_of_a_primary_keeps_the_restrictions_of_its_own_disk() -> None:
     with TwoNodes("our", second="tmpfs") as nodes:
         one = nodes.one
@@ -259,6 +261,7 @@ def test_a_users_link_leads_only_to_that_users_folders(top: Path, monkeypatch: p
 
 
 @pytest.mark.parametrize("more", [(), ("--image", "32M")], ids=["files", "image"])
+@rotates
 def test_a_folder_that_took_the_directorys_place_after_create_is_refused_with_a_way_on(more: tuple[str, ...]) -> None:
     with TwoNodes("our", *more, tls=False) as nodes:
         one, two = nodes.nodes

@@ -16,8 +16,10 @@ from tests.mirror.support.nodes import TwoNodes, begin
 from tests.mirror.test_sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 
+@rotates
 def test_a_file_is_replicated_although_its_excluded_name_was_used_first() -> None:
     with TwoNodes("wex", "--exclude", "*.tmp") as nodes:
         one, two = nodes.nodes
@@ -34,6 +36,7 @@ def test_a_file_is_replicated_although_its_excluded_name_was_used_first() -> Non
         one.wait("in sync again", lambda status: status["in_sync"] and (two.data / "table").read_text() == "alone")
 
 
+@rotates
 def test_a_swap_keeps_what_was_written_through_another_mount_of_the_image() -> None:
     """As by a container, whose programs have no file open at the moment of the order."""
     with TwoNodes("wim", "--image", "32M") as nodes, ThreadPoolExecutor() as pool:

@@ -18,6 +18,7 @@ from tests.mirror.support.power import VolatileDisk
 from tests.mirror.support.writing import lines, writing
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(3600)]
+rotates = pytest.mark.rotates(1, group="variants")
 
 LOSSES = int(os.environ.get("FARMD_MIRROR_POWER_LOSSES", "2"))
 SEED = int(os.environ.get("FARMD_MIRROR_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 32)
@@ -60,6 +61,7 @@ def test_the_secondary_comes_back_alone_after_both_lost_power() -> None:
             primary = other
 
 
+@rotates
 def test_a_primary_alone_comes_back_after_it_lost_power_and_its_log_names_all_that_the_peer_lacks() -> None:
     dice = random.Random(SEED)
     with TwoNodes("pwa", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
@@ -78,6 +80,7 @@ def test_a_primary_alone_comes_back_after_it_lost_power_and_its_log_names_all_th
             (one.data / "ledger").unlink()
 
 
+@rotates
 def test_disks_that_ignore_flushes_lose_what_was_acknowledged() -> None:
     """Otherwise the tests above could not see any loss."""
     with TwoNodes("pwd", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:

@@ -13,6 +13,7 @@ from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutat
 from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 DISKS = {1: "128M", 2: "128M"}
 ROWS = b"committed" * 1000
@@ -58,6 +59,7 @@ def _restore_a_primary(nodes: TwoNodes) -> None:
     _restore(nodes.one, snapshot)
 
 
+@rotates
 def test_a_restored_secondary_gets_what_the_log_has_forgotten(tmp_path: Path) -> None:
     often = "from farmd.mirror.activitylog import log_manager\nlog_manager.CHECKPOINT_S = 2"
     with mutated(tmp_path, often), TwoNodes("rss", disks=DISKS) as nodes:
@@ -74,6 +76,7 @@ def test_a_restored_secondary_gets_what_the_log_has_forgotten(tmp_path: Path) ->
         assert (two.data / "table").read_bytes() == ROWS
 
 
+@rotates
 def test_a_secondary_that_only_lost_power_is_resynced_from_the_log() -> None:
     with TwoNodes("rsp", disks=DISKS) as nodes:
         one, two = nodes.nodes
@@ -88,6 +91,7 @@ def test_a_secondary_that_only_lost_power_is_resynced_from_the_log() -> None:
 
 
 @pytest.mark.parametrize("arbiter", [None, "operator"])
+@rotates
 def test_a_restored_primary_is_not_promoted_beside_the_newer_copy(arbiter: str | None) -> None:
     with TwoNodes("rsr", disks=DISKS, arbiter=arbiter) as nodes:
         one, two = nodes.nodes
@@ -99,6 +103,7 @@ def test_a_restored_primary_is_not_promoted_beside_the_newer_copy(arbiter: str |
         assert (one.data / "table").read_bytes() == ROWS
 
 
+@rotates
 def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer_copy() -> None:
     with TwoNodes("rsa", disks=DISKS) as nodes:
         one, two = nodes.nodes

@@ -18,6 +18,7 @@ from tests.mirror.support.nodes import TwoNodes, begin
 from tests.mirror.support.trees import differences
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 MB = 1 << 20
 
@@ -96,6 +97,7 @@ def test_verify_under_load_names_what_differs_and_nothing_else_and_repair_mends_
         assert (two.data / "quiet5").read_text() == "the stream reaches what was recreated"
 
 
+@rotates
 def test_verify_is_the_primarys_in_sync() -> None:
     with TwoNodes("mrp") as nodes:
         one, two = nodes.nodes
@@ -106,6 +108,7 @@ def test_verify_is_the_primarys_in_sync() -> None:
         one.ctl("verify", code=1)
 
 
+@rotates
 def test_a_resync_that_was_cut_goes_on_where_it_was() -> None:
     """The receiving node dies in the middle of a first sync that is slow enough to be seen."""
     with TwoNodes("mrc") as nodes:
@@ -136,6 +139,7 @@ def test_a_resync_that_was_cut_goes_on_where_it_was() -> None:
         assert differences(one.data, two.data) == []
 
 
+@rotates
 def test_a_first_sync_from_a_restored_backup_moves_only_what_differs() -> None:
     with TwoNodes("mrs") as nodes:
         one, two = nodes.nodes
@@ -156,6 +160,7 @@ def test_a_first_sync_from_a_restored_backup_moves_only_what_differs() -> None:
         assert differences(one.data, two.data) == []
 
 
+@rotates
 def test_diff_says_how_much_and_how_long_and_a_limit_counts() -> None:
     with TwoNodes("mrd") as nodes:
         one, two = nodes.nodes

@@ -35,6 +35,7 @@ from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(5, group="variants")
 
 DISKS = {1: "512M", 2: "512M"}
 
@@ -119,7 +120,7 @@ def snapshot_events(node: MirrorNode) -> list[str]:
 
 
 @pytest.mark.parametrize(("disk", "gives_up"), [(Xfs, False), (Xfs, True), (Btrfs, False), (Subvolume, False)])
-@pytest.mark.rotates(2)
+@pytest.mark.rotates(1)
 def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk], gives_up: bool) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
@@ -130,7 +131,7 @@ def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[
 
 
 @pytest.mark.parametrize("harm", ["rm -r $0/*", "rm -r $0", "printf x | dd of=$0/table3 conv=notrunc"])
-@pytest.mark.rotates(1)
+@rotates
 def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> None:
     with TwoNodes("eds", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
@@ -178,6 +179,7 @@ def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
 
 
 @pytest.mark.parametrize("disk", [Xfs, Btrfs])
+@rotates
 def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]) -> None:
     with TwoNodes("egu", disks=DISKS, disk=disk) as nodes:
         one, two = nodes.nodes
@@ -193,6 +195,7 @@ def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]
         equal(nodes)
 
 
+@rotates
 def test_people_are_told_why_no_snapshot_could_be_made() -> None:
     """On Btrfs a file with checksums shares no blocks with a file without them."""
     with TwoNodes("ens", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
@@ -209,6 +212,7 @@ def test_people_are_told_why_no_snapshot_could_be_made() -> None:
 
 
 @pytest.mark.parametrize("obeys", [True, False])
+@rotates
 def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) -> None:
     """Btrfs answers EIO for a block with a wrong checksum."""
     with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
@@ -253,6 +257,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
 
 
 @pytest.mark.parametrize("disk", [Btrfs, Subvolume])
+@rotates
 def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Disk]) -> None:
     with TwoNodes("ebt", disks=DISKS, disk=disk) as nodes:
         one, two = nodes.nodes
@@ -282,6 +287,7 @@ def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Dis
         equal(nodes, one)
 
 
+@rotates
 def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
     """Btrfs counts the room that it keeps for names as free."""
     with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
@@ -383,6 +389,7 @@ def rot(one: MirrorNode, name: str, mark: bytes) -> None:
 
 
 @pytest.mark.parametrize("access", ["read", "write"])
+@rotates
 def test_a_bad_block_of_the_primary_is_an_error_and_the_other_node_takes_over(access: str) -> None:
     """The kernel reads up to the bad block. FUSE would take that short answer for the end of the file."""
     with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
@@ -401,6 +408,7 @@ def test_a_bad_block_of_the_primary_is_an_error_and_the_other_node_takes_over(ac
         assert (two.data / "table").read_bytes() == data
 
 
+@rotates
 def test_a_promotion_does_not_count_on_a_spare_process_that_has_died() -> None:
     with TwoNodes("esp") as nodes:
         one, two = nodes.nodes
@@ -430,6 +438,7 @@ def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_cop
             run("umount", point)
 
 
+@rotates
 def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_repeated() -> None:
     with TwoNodes("ebl", disks=DISKS, disk=Btrfs) as nodes:
         one, two = nodes.nodes
@@ -444,6 +453,7 @@ def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_
         one.wait("leaving the other copy alone", lambda status: "begins by itself" in status["why"])
 
 
+@rotates
 def test_acls_reach_an_xfs_from_another_file_system() -> None:
     """XFS lists each ACL under a second name, which the other copy lacks. Removing that name would remove the ACL."""
     name, nobody = "system.posix_acl_access", 0xFFFFFFFF
@@ -464,6 +474,7 @@ def test_acls_reach_an_xfs_from_another_file_system() -> None:
         assert os.getxattr(two.data / "file", name) == acl
 
 
+@rotates
 def test_a_half_synced_copy_that_was_given_up_still_gets_its_snapshot_back() -> None:
     with TwoNodes("elg", disks=DISKS, disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two

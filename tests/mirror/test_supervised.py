@@ -19,6 +19,7 @@ from farmd.doctor.examine import daemon_and_mirrors
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(2, group="variants")
 
 
 def _restart_farmd(node: MirrorNode) -> None:
@@ -34,6 +35,7 @@ def _warnings(node: MirrorNode) -> list[str]:
     return [each.text for each in found if each.level == "warn" and each.text in problems]
 
 
+@rotates
 def test_status_and_doctor_warn_of_a_tablespace_outside_of_the_mirror() -> None:
     with TwoNodes("msl") as nodes, tempfile.TemporaryDirectory(dir="/var/lib") as space:
         one = nodes.one
@@ -79,6 +81,7 @@ def test_mirrors_outlive_farmd_and_come_back_after_a_reboot() -> None:
         equal(nodes)
 
 
+@rotates
 def test_promote_waits_for_an_agent_that_farmd_is_about_to_start() -> None:
     with TwoNodes("msw") as nodes:
         one = nodes.one
@@ -97,6 +100,7 @@ def test_promote_waits_for_an_agent_that_farmd_is_about_to_start() -> None:
         equal(nodes)
 
 
+@rotates
 def test_who_stops_a_mirror_past_farmd_is_told_why_it_comes_back() -> None:
     with TwoNodes("mst") as nodes:
         two = nodes.two
@@ -111,6 +115,7 @@ def test_who_stops_a_mirror_past_farmd_is_told_why_it_comes_back() -> None:
         assert "`farmctl mirror stop m`" in two.log(100_000)
 
 
+@rotates
 def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_problem() -> None:
     with TwoNodes("mss") as nodes:
         one, two = nodes.nodes
@@ -144,6 +149,7 @@ def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_pr
         equal(nodes, one)
 
 
+@rotates
 def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() -> None:
     with TwoNodes("msp") as nodes:
         two = nodes.two
@@ -161,6 +167,7 @@ def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() ->
         two.wait_in_sync()
 
 
+@rotates
 def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None:
     with TwoNodes("msn") as nodes:
         one, two = nodes.nodes

@@ -20,11 +20,13 @@ from farmd.base.errors import FarmError
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(5, group="variants")
 
 FAR_S = 300.0
 """A peer that is silent for so long is lost, by the mirror's own measure. No test waits for it."""
 
 
+@rotates
 def test_who_knows_that_the_secondary_is_gone_spares_applications_the_wait() -> None:
     with TwoNodes("mtg", peer_timeout_s=FAR_S) as nodes:
         one, two = nodes.nodes
@@ -68,6 +70,7 @@ def _stream_ports(primary: MirrorNode) -> tuple[int, int]:
     return own, peer
 
 
+@rotates
 def test_a_secondary_that_hears_nothing_gets_the_register_before_its_primary() -> None:
     """The end of the stream overtook the message `takes-over`, and the primary went on alone without clients."""
     with TwoNodes("mtd", peer_timeout_s=FAR_S) as nodes:
@@ -82,6 +85,7 @@ def test_a_secondary_that_hears_nothing_gets_the_register_before_its_primary() -
         assert (two.data / "row").read_text() == "committed"
 
 
+@rotates
 def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_run() -> None:
     with TwoNodes("mto") as nodes:
         one, two = nodes.nodes
@@ -96,6 +100,7 @@ def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_
             other.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
 
 
+@rotates
 def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None:
     """So a module's clients do not, either: its application has ended by then."""
     lines = f"from farmd.mirror.node.replication import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"
@@ -111,6 +116,7 @@ def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None
                 shell.kill()
 
 
+@rotates
 def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
     with TwoNodes("msp", arbiter="witness:10.93.0.1:7900") as nodes, ThreadPoolExecutor() as people:
         first = people.submit(nodes.one.refused, "promote", "--accept", "first")
@@ -120,7 +126,7 @@ def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
 
 
 @pytest.mark.parametrize(("verb", "code"), [("demote", 8), ("swap", 8), ("stop", 0)])
-@pytest.mark.rotates(1)
+@rotates
 def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Path, verb: str, code: int) -> None:
     lines = f"from farmd.mirror.node.replication import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("msr") as nodes, ThreadPoolExecutor() as people:
@@ -139,6 +145,7 @@ def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Pat
         assert (two.data / "file").read_text() == "before the stop"
 
 
+@rotates
 def test_a_primary_without_farmd_hands_over_when_its_peer_asks_though_programs_are_in() -> None:
     with TwoNodes("mtf") as nodes:
         one, two = nodes.nodes
@@ -160,6 +167,7 @@ def test_a_primary_without_farmd_hands_over_when_its_peer_asks_though_programs_a
         assert (two.data / "row").read_text() == "committed"
 
 
+@rotates
 def test_a_primary_without_farmd_hands_over_what_no_program_uses_any_more() -> None:
     with TwoNodes("mti") as nodes:
         one, two = nodes.nodes
@@ -174,6 +182,7 @@ def test_a_primary_without_farmd_hands_over_what_no_program_uses_any_more() -> N
         assert (two.data / "row").read_text() == "committed"
 
 
+@rotates
 def test_promotion_right_behind_the_primarys_death_waits_until_it_is_certain() -> None:
     with TwoNodes("mtw") as nodes:
         one, two = nodes.nodes
@@ -187,6 +196,7 @@ def test_promotion_right_behind_the_primarys_death_waits_until_it_is_certain() -
 
 
 @pytest.mark.parametrize("who", [0, 1])
+@rotates
 def test_promotion_right_behind_the_death_of_a_data_path(who: int) -> None:
     with TwoNodes("mtd") as nodes:
         begin(nodes)
@@ -207,6 +217,7 @@ sys.stdin.read()
 """
 
 
+@rotates
 def test_silent_connections_do_not_close_the_mirrors_port() -> None:
     """More than a process may have descriptors."""
     with TwoNodes("mts") as nodes:
@@ -222,6 +233,7 @@ def test_silent_connections_do_not_close_the_mirrors_port() -> None:
 
 
 @pytest.mark.parametrize("arbiter", ["operator", None])
+@rotates
 def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str | None) -> None:
     """Whichever side is given up."""
     with TwoNodes("mtb", arbiter=arbiter) as nodes:
@@ -251,6 +263,7 @@ def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str 
         equal(nodes, two)
 
 
+@rotates
 def test_without_a_third_machine_a_node_that_was_down_is_not_promoted_unasked() -> None:
     with TwoNodes("mto", arbiter="operator") as nodes:
         one, two = nodes.nodes

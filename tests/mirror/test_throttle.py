@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("beside", [beside_verify, beside_failback])
+@pytest.mark.rotates(1)
 def test_the_throttle_limits_the_rate_unless_it_is_switched_off(beside) -> None:
     assert beside("tho", 0).paces == []
     paces = beside("tht", SLOWDOWN).paces

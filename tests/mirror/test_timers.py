@@ -17,6 +17,7 @@ from tests.mirror.test_disks import write
 from tests.mirror.test_hangs import SLOW_LAST_PASS, frozen, silent, takes_over
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.real_time]
+rotates = pytest.mark.rotates(1, group="variants")
 
 
 def commit_s(path: Path) -> float:
@@ -27,6 +28,7 @@ def commit_s(path: Path) -> float:
 
 
 @pytest.mark.parametrize("fault", ["frozen file system", "silent device", "broken link"])
+@pytest.mark.rotates(1)
 def test_a_standby_holds_a_commit_up_for_three_seconds_at_most(fault: str) -> None:
     with TwoNodes("tsh", disks={2: "256M"}, disk=VolatileDisk, second="ext4" * (fault.startswith("frozen"))) as nodes:
         one, two = nodes.nodes
@@ -43,6 +45,7 @@ def test_a_standby_holds_a_commit_up_for_three_seconds_at_most(fault: str) -> No
         equal(nodes, one)
 
 
+@rotates
 def test_a_running_primary_takes_a_longer_standby_timeout() -> None:
     with ThreadPoolExecutor(1) as program, TwoNodes("tsl", second="ext4") as nodes:
         one, two = nodes.nodes
@@ -59,6 +62,7 @@ def test_a_running_primary_takes_a_longer_standby_timeout() -> None:
         assert (one.status()["generation"], one.status()["trouble"]) == (generation, "")
 
 
+@rotates
 def test_a_primary_whose_disk_hangs_hands_over_after_thirty_seconds() -> None:
     with ThreadPoolExecutor(1) as program, TwoNodes("tpd", second="ext4") as nodes:
         begin(nodes)
@@ -71,6 +75,7 @@ def test_a_primary_whose_disk_hangs_hands_over_after_thirty_seconds() -> None:
             takes_over(nodes, waiting)
 
 
+@rotates
 def test_the_status_tells_of_a_freeze(tmp_path: Path) -> None:
     (delay := tmp_path / "delay").write_text("3")
     with mutated(tmp_path, SLOW_LAST_PASS.format(delay=str(delay))), TwoNodes("tfr") as nodes:

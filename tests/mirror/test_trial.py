@@ -39,6 +39,7 @@ from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 from tests.mirror.test_sharing import Xfs
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(1, group="variants")
 
 LOOK = """\
 #!/bin/sh
@@ -187,6 +188,7 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
 
 
 @pytest.mark.parametrize("disk", [Disk, Xfs])
+@rotates
 def test_a_clone_of_an_image_has_all_that_was_synced_until_one_moment(disk: type[Disk]) -> None:
     """Somebody writes each number to the next of 64 places in a file. A clone of two times has a gap in its numbers."""
     places, apart, ended = 64, 1 << 18, threading.Event()
@@ -221,6 +223,7 @@ echo mine >ring; sync ring
         assert f"{nodes.two.home}/.data" not in subprocess.check_output(["losetup"], text=True)
 
 
+@rotates
 def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_trial() -> None:
     def clone(name: str, *, then: Callable[[], object]) -> Path:
         class Overtaken(ImageClone):
@@ -254,6 +257,7 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
             clone("compared", then=resync)
 
 
+@rotates
 def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:
     with TwoNodes("mtd") as nodes:
         sockets = nodes.base / "sockets"

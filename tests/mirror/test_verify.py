@@ -26,6 +26,7 @@ from tests.mirror.support.trees import differences
 from tests.mirror.test_resync import _load
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
+rotates = pytest.mark.rotates(6, group="variants")
 
 MB = 1 << 20
 BLOCK = 65_536
@@ -142,7 +143,7 @@ WHO += ["the secondary node", "the secondary's process", "the secondary's confin
 
 
 @pytest.mark.parametrize("who", WHO)
-@pytest.mark.rotates(2)
+@rotates
 def test_killed_in_the_middle_of_a_repair_it_is_never_worse_and_ends_equal(who: str) -> None:
     with TwoNodes("vkr", freeze_s=PATIENT) as nodes:
         for path in names(nodes.one.data):
@@ -155,6 +156,7 @@ def test_killed_in_the_middle_of_a_repair_it_is_never_worse_and_ends_equal(who: 
         assert differences(nodes.one.data, nodes.two.data) == []
 
 
+@rotates
 def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
     """The primary dies in the middle: the other's copy is as good as it was, and leads; then both are equal."""
     with TwoNodes("vks", freeze_s=PATIENT) as nodes:
@@ -172,6 +174,7 @@ def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
 
 
 @pytest.mark.parametrize("way_out", ["resync", "accept"])
+@rotates
 def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_out: str) -> None:
     with TwoNodes("vnp") as nodes:
         one, two = nodes.nodes
@@ -206,6 +209,7 @@ Comparisons.verify = lambda self, command: None
 """
 
 
+@rotates
 def test_a_verify_that_loses_the_peer_before_its_first_step_fails(tmp_path: Path) -> None:
     with mutated(tmp_path, NEVER_BEGINS), TwoNodes("vmn") as nodes, ThreadPoolExecutor() as pool:
         begin(nodes)
@@ -231,6 +235,7 @@ Comparisons._recheck = slowly
 """
 
 
+@rotates
 def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_do(tmp_path: Path) -> None:
     with mutated(tmp_path, SLOW_RECHECK), TwoNodes("vsr", freeze_s=2.0) as nodes:
         one, two = nodes.nodes
@@ -283,6 +288,7 @@ def false_alarm(nodes: TwoNodes, tries: int = 40, *, may_time_out: bool = False)
 
 
 @pytest.mark.parametrize("lines", [ONE_LOOK, NOT_HELD_BACK], ids=["one look", "not held back"])
+@rotates
 def test_without_a_recheck_with_changes_frozen_what_is_written_is_called_different(tmp_path: Path, lines: str) -> None:
     with mutated(tmp_path, lines), TwoNodes("vml") as nodes:
         begin(nodes)
@@ -291,6 +297,7 @@ def test_without_a_recheck_with_changes_frozen_what_is_written_is_called_differe
 
 
 @pytest.mark.parametrize("is_mutant", [True, False])
+@rotates
 def test_without_settling_what_is_on_its_way_is_called_different(tmp_path: Path, is_mutant: bool) -> None:
     """Where writes return before the peer has them, that is. With the safeguard there is no alarm."""
     with mutated(tmp_path, NOT_SETTLED if is_mutant else ""), TwoNodes("vms", "--ack", "async") as nodes:
@@ -332,6 +339,7 @@ def rot_below(nodes: TwoNodes, path: Path, right: bytes, wrong: bytes) -> None:
 
 
 @pytest.mark.parametrize("is_mutant", [True, False])
+@rotates
 def test_a_verify_that_believes_what_the_kernel_vouches_for_overlooks_a_rotten_disk(
     tmp_path: Path, is_mutant: bool
 ) -> None:
@@ -362,6 +370,7 @@ Resync.attach_stream = stream
 
 
 @pytest.mark.parametrize("is_mutant", [True, False])
+@rotates
 def test_without_a_new_stream_a_repaired_file_gets_no_more_writes(tmp_path: Path, is_mutant: bool) -> None:
     """The old one writes to the inode that the repair replaced."""
     with mutated(tmp_path, NO_NEW_STREAM if is_mutant else ""), TwoNodes("vmn") as nodes:
@@ -399,6 +408,7 @@ NodeJournal.set_must_compare_all = lambda self: None
     [(NO_RESYNC_BEHIND, "the secondary's confined process"), (NOTHING_NOTED, "the primary node")],
     ids=["no resync is ordered", "nothing is noted on disk"],
 )
+@rotates
 def test_without_a_resync_behind_a_repair_that_was_cut_the_copies_stay_different(
     tmp_path: Path, lines: str, who: str
 ) -> None:
@@ -414,6 +424,7 @@ def test_without_a_resync_behind_a_repair_that_was_cut_the_copies_stay_different
         raise AssertionError("no repair was cut in its middle")
 
 
+@rotates
 def test_a_missing_symbolic_link_is_not_blamed_on_the_primarys_disk() -> None:
     with TwoNodes("vsl") as nodes:
         one, two = nodes.nodes
@@ -425,6 +436,7 @@ def test_a_missing_symbolic_link_is_not_blamed_on_the_primarys_disk() -> None:
         assert os.readlink(two.data / "link") == "elsewhere"
 
 
+@rotates
 def test_verify_does_not_call_equal_what_lies_too_deep_to_be_compared() -> None:
     with TwoNodes("mvd") as nodes:
         begin(nodes)

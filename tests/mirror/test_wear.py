@@ -18,6 +18,7 @@ from tests.mirror.support.suites import build_fsx, build_pjdfstest, run_pjdfstes
 from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(1200)]
+rotates = pytest.mark.rotates(1, group="variants")
 
 SECONDS = int(os.environ.get("FARMD_MIRROR_WEAR_S", "10"))
 """Of each program."""
@@ -29,6 +30,7 @@ def run(*words: str | Path) -> None:
     never(done.returncode, f"{done.stdout[-3000:]}{done.stderr[-3000:]}\n{words[0]} failed")
 
 
+@rotates
 def test_fio_reads_what_it_wrote_while_the_secondary_comes_and_goes(tmp_path: Path) -> None:
     program = found("/usr/bin/fio", "fio")
     with TwoNodes("wfi") as nodes:
@@ -46,6 +48,7 @@ def test_fio_reads_what_it_wrote_while_the_secondary_comes_and_goes(tmp_path: Pa
         equal(nodes)
 
 
+@rotates
 def test_both_copies_are_equal_after_the_file_stressors_of_stress_ng() -> None:
     program = found("/usr/bin/stress-ng", "stress-ng")
     with TwoNodes("wst") as nodes:
@@ -66,6 +69,7 @@ def test_fsx_reads_what_it_wrote_mapped_cut_and_punched(tmp_path: Path) -> None:
         equal(nodes)
 
 
+@rotates
 def test_pjdfstest_finds_no_difference_to_a_plain_directory(tmp_path: Path) -> None:
     """A few of its checks expect what Linux no longer does."""
     scripts = build_pjdfstest(tmp_path)
@@ -81,6 +85,7 @@ def test_pjdfstest_finds_no_difference_to_a_plain_directory(tmp_path: Path) -> N
         equal(nodes)
 
 
+@rotates
 def test_postgresql_passes_its_own_regression_tests() -> None:
     with TwoNodes("wpg") as nodes, tempfile.TemporaryDirectory(dir="/var/tmp") as scratch:
         begin(nodes)
