@@ -30,6 +30,7 @@ def command(source: Path, target: Path, *words: str) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(6 if LONG else 1))
+@pytest.mark.rotates(2)
 def test_kill_nine_in_the_middle_and_resume(pair: tuple[Path, Path], seed: int) -> None:
     source, target = pair
     memo = str(source.parent / "memo")
@@ -56,8 +57,8 @@ def test_what_an_interrupted_run_verified_is_not_read_again(tmp_path: Path) -> N
             (source / f"d{number}" / "f").write_bytes(os.urandom(500_000))
         target.mkdir()
         time.sleep(0.1)
-        stopped = ChecksumRun(Options(target, memo.with_name("memo.target"), rate_bytes_s=20_000_000))
-        giving = ChecksumRun(Options(source, memo.with_name("memo.source"), rate_bytes_s=20_000_000))
+        stopped = ChecksumRun(Options(target, memo.with_name("memo.target"), rate_bytes_s=3_000_000))
+        giving = ChecksumRun(Options(source, memo.with_name("memo.source"), rate_bytes_s=3_000_000))
         ours, theirs = socket.socketpair()
 
         def give() -> None:

@@ -30,6 +30,7 @@ def only(pair: tuple[Path, Path], findings: tuple[Difference, ...], mode: PassMo
 
 
 @pytest.mark.parametrize("seed", range(40 if LONG else 4))
+@pytest.mark.rotates(10)
 def test_what_a_whole_run_found_is_found_again_and_can_be_mended(pair: tuple[Path, Path], seed: int) -> None:
     source, target = pair
     maker = Maker(seed)

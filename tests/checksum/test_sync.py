@@ -20,6 +20,7 @@ pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("seed", range(12 if LONG else 3))
+@pytest.mark.rotates(3)
 def test_random_trees_become_equal(pair: tuple[Path, Path], seed: int) -> None:
     source, target = pair
     maker = Maker(seed)

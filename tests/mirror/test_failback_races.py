@@ -226,12 +226,14 @@ def large_files(pair: HookedPair) -> None:
 
 
 @pytest.mark.parametrize("command", LOST_CHANGES)
+@pytest.mark.rotates(3)
 def test_a_change_of_large_files_that_the_peer_never_got_is_undone(pair: HookedPair, command: str) -> None:
     large_files(pair)
     pair.check(pair.fail_over(command))
 
 
 @pytest.mark.parametrize("command", LOST_CHANGES)
+@pytest.mark.rotates(3)
 def test_a_resync_is_interrupted_before_the_contents_of_a_large_file(pair: HookedPair, command: str) -> None:
     """The target's file may have its full size already."""
     large_files(pair)
