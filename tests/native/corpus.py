@@ -3,17 +3,26 @@
 
 from __future__ import annotations
 
+import random
 import struct
 from collections.abc import Iterator, Sequence
 from itertools import product
 
+from scapy.layers.inet import IP, UDP
+from scapy.layers.l2 import Ether
+
 from tests.native.packets import Generator
 from tests.native.sockets import State
 from tests.native.worlds import WORLDS
-from tests.packet import test_decision, test_headers, test_neighbours, test_sockets
+from tests.packet import test_decision, test_headers, test_neighbours, test_sessions, test_sockets
+from tests.packet.rig import CLIENT4, CLIENT_MAC, VIRTUAL_MAC
 
 GENERATED = 60
 """For each farm."""
+BY_PORT = 2
+"""The farm that has a rule for QUIC's port."""
+DIRECTED = 4
+HEAD_BYTES = 8
 
 
 def rows() -> Iterator[list[bytes]]:
@@ -39,14 +48,28 @@ def packed(frames: Sequence[bytes], farm: int = 0, split: int = 0, socket: int =
     return head + b"".join(struct.pack("<H", min(len(frame), 2047)) + frame[:2047] for frame in frames)
 
 
+def sessions() -> Iterator[list[bytes]]:
+    """The first datagram of a UDP session, and a later one. Chance seldom makes these."""
+    vip = next(vip for vip in WORLDS[BY_PORT].vips if vip.version == 4)
+    ip = Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / IP(src=CLIENT4, dst=str(vip))
+    renamed = [b"\xc3\0\0\0\1\x08" + name + bytes(60) for name in (b"made up.", b"server's")]
+    for port, *payloads in (*test_sessions.PROTOCOLS.values(), (test_sessions.QUIC, *renamed)):
+        udp = UDP(sport=41000, dport=port if port == test_sessions.QUIC else 65535)
+        yield [bytes(ip / udp / payload) for payload in payloads]
+
+
 def seeds() -> Iterator[bytes]:
     """All seeds."""
+    dice = random.Random(1)
+    yield from (packed(frames, BY_PORT, split=1) for frames in sessions())
     for number, frames in enumerate(rows()):
+        for farm in (0, DIRECTED):  # With any lease, interface and room.
+            yield bytes([farm]) + dice.randbytes(HEAD_BYTES - 1) + packed(frames)[HEAD_BYTES:]
         yield packed(frames)
         yield packed(frames, split=1, socket=1 + number % 12)
     for version, flags, state, socket_at in product((4, 6), ("S", "A", "FA"), State, range(3)):
         segments = [test_sockets.segment(version, cport, flags) for cport in range(41000, 41004)]
-        yield packed(segments, split=1, socket=state, socket_at=socket_at)
+        yield packed(segments * 2, split=1, socket=state, socket_at=socket_at)
     for farm, world in enumerate(WORLDS):
         generator = Generator(world, "corpus")
         for number in range(GENERATED):

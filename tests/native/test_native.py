@@ -19,10 +19,8 @@ from tests.native.packets import Generator
 from tests.native.worlds import NODES, WORLDS
 
 FUZZED_S = 10
-FUZZED_ROUNDS = 8
-"""A slow or busy machine tries fewer inputs in a round. It goes on with the inputs that it has found."""
 LINES_COVERED = 95.0
-"""Per cent. What is left are bounds that the verifier wants and no frame can reach."""
+"""Per cent. The seeds alone reach that, so it does not depend on luck or on a fast machine."""
 
 
 def test_the_filter_agrees_with_its_oracle() -> None:
@@ -46,12 +44,9 @@ def test_no_decision_depends_on_what_was_never_written() -> None:
 
 
 def test_no_input_breaks_a_rule(tmp_path: Path) -> None:
-    for _ in range(FUZZED_ROUNDS):
-        fuzzed = fuzz(FUZZED_S, corpus=tmp_path)
-        assert not fuzzed.broken, fuzzed.broken
-        table = coverage(tmp_path)
-        if lines_covered(table) >= LINES_COVERED:
-            break
+    fuzzed = fuzz(FUZZED_S, corpus=tmp_path)
+    assert not fuzzed.broken, fuzzed.broken
+    table = coverage(tmp_path)
 
     print(table)
     assert lines_covered(table) >= LINES_COVERED, table
