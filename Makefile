@@ -55,6 +55,7 @@ acceptance: deb
 
 # Without what `make test` runs. The checksum tests have more seeds here.
 test-long: setup-all
+	@$(BIN)/python -m tests.mirror.support.suites
 	@$(LONG) $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--quick $(path))
 
 fuzz: setup
@@ -68,6 +69,7 @@ kernels: setup
 
 mirror: setup
 	@PYTHON="$(PYTHON)" .ci/setup databases
+	@$(BIN)/python -m tests.mirror.support.suites
 	@$(LONG) tests/mirror tests/checksum tests/sim/mirror
 
 console: setup

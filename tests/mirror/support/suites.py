@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Test suites that others wrote, and that only Debian's source packages have: PostgreSQL's, fsx and pjdfstest."""
+"""Test suites that others wrote, and that only Debian's source packages have: PostgreSQL's, fsx and pjdfstest.
+
+`python -m tests.mirror.support.suites` downloads them beforehand, because a box has no network.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,14 @@ download() {  # a source package; then packages of programs. Goes into the folde
     rm -r lists
     touch complete
 }
+download_postgresql() {
+    version=$(dpkg-query -W -f '${Version}' "postgresql-$1")
+    download "postgresql-$1=$version" "postgresql-server-dev-$1=$version"
+}
 """
 _POSTGRESQL = r"""
 into=$1 release=$2
-version=$(dpkg-query -W -f '${Version}' "postgresql-$release")
-download "postgresql-$release=$version" "postgresql-server-dev-$release=$version"
+download_postgresql "$release"
 tar -C "$into" -xf ./*.orig.tar.* --strip-components=4 --wildcards '*/src/test/regress'
 dpkg -x ./*.deb "$into/dev"
 cc -shared -fPIC -O1 -I "$into/dev/usr/include/postgresql/$release/server" "$into/regress.c" -o "$into/regress.so"
@@ -81,3 +87,7 @@ def run_pjdfstest(script: Path, folder: Path) -> list[bool]:
     """Whether each check of one script passed in `folder`."""
     said = subprocess.run(["sh", script], cwd=folder, capture_output=True, text=True, check=False).stdout
     return [not failed for failed in re.findall(r"^(not )?ok \d+", said, re.MULTILINE)]
+
+
+if __name__ == "__main__":
+    _build('(download diod); download_postgresql "$2"', _DOWNLOADS, postgres_programs().parent.name)
