@@ -20,11 +20,12 @@ def merged_problems(statuses: Mapping[str, FarmStatus]) -> list[ProblemData]:
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
     reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
     of_peers = {one["text"] for _, one in reports if "node" in one or "peer" in one.get("values", ())}
-    equal: dict[str, list[tuple[str, str, ProblemData]]] = {}
+    equal: dict[tuple[str, str], list[tuple[str, str, ProblemData]]] = {}
     for node, one in reports:
         text = with_node_name(node, one["text"]) if len(statuses) > 1 else one["text"]
         server = "" if text in of_peers else one.get("values", {}).get("server", node)
-        equal.setdefault(text.replace(server, ""), []).append((node, server, one | {"text": text}))
+        step = one["next_step"].replace(server, "") if server else ""  # Two replicas may each need another command.
+        equal.setdefault((text.replace(server, ""), step), []).append((node, server, one | {"text": text}))
     return [_as_one(each, len(statuses)) for each in equal.values()]
 
 

@@ -67,6 +67,13 @@ def test_a_dead_node_puts_everything_at_risk_if_the_next_would_take_the_quorum()
     assert list(judge(cluster)[1].values()) == ["at-risk"] * 4
 
 
+def test_equal_problems_keep_their_different_remedies():
+    cluster = Cluster()
+    for node, step in (("node1", "Promote it"), ("node2", "Give it up")):
+        cluster.said[node]["problems"] = [{"severity": "error", "text": "shopdb waits", "next_step": step}]
+    assert [one["next_step"] for one in judge(cluster)[0].problems] == ["On node1: Promote it", "On node2: Give it up"]
+
+
 def test_a_restart_of_farmd_is_no_outage():
     cluster = Cluster()
     assert verdict(cluster.said["node1"], {"node2": "it restarts"}).is_healthy
