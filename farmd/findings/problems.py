@@ -19,7 +19,10 @@ def merged_problems(statuses: Mapping[str, FarmStatus]) -> list[ProblemData]:
     """Return the problems of all nodes, errors first. Those that differ only in their server stand once."""
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
     reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
-    of_peers = {one["text"] for _, one in reports if "node" in one or "peer" in one.get("values", ())}
+    # These name their nodes, whoever reports them.
+    of_peers = {
+        one["text"] for _, one in reports if "node" in one or {"peer", "serving"} & one.get("values", {}).keys()
+    }
     equal: dict[tuple[str, str], list[tuple[str, str, ProblemData]]] = {}
     for node, one in reports:
         text = with_node_name(node, one["text"]) if len(statuses) > 1 else one["text"]

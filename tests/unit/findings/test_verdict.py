@@ -5,6 +5,7 @@ import pytest
 
 from farmd.findings.catalogue.members import NO_SPARE_VOTE
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.catalogue.traffic import NO_LISTENER_ANYWHERE
 from farmd.findings.verdict import nodes_to_ask, verdict
 from farmd.model.nodes import Quorum
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
@@ -72,6 +73,14 @@ def test_equal_problems_keep_their_different_remedies():
     for node, step in (("node1", "Promote it"), ("node2", "Give it up")):
         cluster.said[node]["problems"] = [{"severity": "error", "text": "shopdb waits", "next_step": step}]
     assert [one["next_step"] for one in judge(cluster)[0].problems] == ["On node1: Promote it", "On node2: Give it up"]
+
+
+def test_a_problem_that_names_all_nodes_stands_once():
+    cluster = Cluster()
+    finding = NO_LISTENER_ANYWHERE(rules="website", serving=NODES, since="03:12:00", group="website")
+    for status in cluster.said.values():
+        status["problems"] = [finding.as_problem()]
+    assert [(one["text"], one["next_step"]) for one in judge(cluster)[0].problems] == [(finding.text, finding.remedy)]
 
 
 def test_a_restart_of_farmd_is_no_outage():
