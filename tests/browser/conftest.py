@@ -13,21 +13,18 @@ from playwright.sync_api import Browser, Page, sync_playwright
 from playwright.sync_api import TimeoutError as PlaywrightTimeout
 
 from farmd.lab.farm import Farm
-from tests.lab.conftest import _maker
+from tests.lab.conftest import farms
 
 
 @pytest.fixture(scope="module")
 def farm() -> Iterator[Farm]:
     """Three nodes with the console, and somebody for each role, whose password is the role's name twice."""
-    maker = _maker()
-    try:
-        farm = next(maker)(console=True)
+    with farms() as make:
+        farm = make(console=True)
         for role in ("monitor", "control", "admin"):
             body = {"role": role, "password": f"{role} {role}"}
             farm.lab.api("node1").set_user(role, **body)
         yield farm
-    finally:  # Also if it does not serve in time.
-        next(maker, None)
 
 
 @pytest.fixture(scope="module")

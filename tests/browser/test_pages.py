@@ -63,6 +63,7 @@ def _answers(person: Person, package: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
+@pytest.mark.rotates(1)
 def test_pages_are_for_everybody(farm: Farm, browser: Browser, scheme: str, width: int, tmp_path: Path) -> None:
     person = Person(browser, farm, "admin", color_scheme=scheme, viewport={"width": width, "height": 800})
     found: dict[str, list[str]] = {}

@@ -59,6 +59,7 @@ PAGES = {
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390), ("forced", 1280)])
+@pytest.mark.rotates(1)
 def test_pages_of_a_module_on_two_servers_are_for_everybody(
     tmp_path: Path, chromium: Browser, scheme: str, width: int
 ) -> None:

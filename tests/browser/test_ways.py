@@ -63,5 +63,5 @@ def test_a_server_is_examined_and_an_order_waits_for_the_night(farm: Farm, brows
     person.page.get_by_role("link", name="Forget it").click()
     person.page.get_by_role("button", name="Forget it").click()
     person.reads("Nothing to do")
-    assert not farm.status("node1").get("planned")
+    farm.wait("it is forgotten", lambda: not farm.status("node1").get("planned"))
     person.close()

@@ -22,11 +22,10 @@ ROOT = Path(__file__).parents[2]
 
 def new_build(folder: Path, change: Callable[[Path], None]) -> Path:
     """The package built anew with a changed filter, as the next release would bring it; its place for PYTHONPATH."""
-    of_the_filter = shutil.ignore_patterns("*.bpf.o", "_libbpf*.so", "__pycache__")
     for part in ("farmd", "ebpf", "cext"):
-        shutil.copytree(ROOT / part, folder / part, ignore=of_the_filter)
+        shutil.copytree(ROOT / part, folder / part, ignore=shutil.ignore_patterns("*.bpf.o", "*.pyc.*"))
     for module in folder.rglob("*.so"):
-        module.touch()  # The others need not be built again, which takes long.
+        module.touch()  # Only those whose source is changed below are built again, which takes long.
     change(folder / "ebpf")
     subprocess.run([sys.executable, "cext/build.py"], cwd=folder, check=True, capture_output=True)
     return folder

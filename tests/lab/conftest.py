@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 import json
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -27,7 +28,9 @@ def lab_name() -> str:
     return next(name for name in names if not LabPlan(name=name).directory.exists())
 
 
-def _maker() -> Iterator[MakeFarm]:
+@contextmanager
+def farms() -> Iterator[MakeFarm]:
+    """Builds farms that serve, and removes them at the end of the block."""
     labs: list[Lab] = []
 
     def make(**shape: Any) -> Farm:
@@ -38,30 +41,33 @@ def _maker() -> Iterator[MakeFarm]:
         farm.wait_serving([host.name for host in lab.plan.serving], seconds=60)
         return farm
 
-    yield make
-    for lab in labs:
-        memories = lab.plan.directory.glob("*/state/modules/*/state.json")
-        groups = [f"{path.parent.name}-{json.loads(path.read_text())['group']}" for path in memories]
-        lab.down()
-        for group in groups:
-            ControlGroup(group).remove()
+    try:
+        yield make
+    finally:
+        for lab in labs:
+            memories = lab.plan.directory.glob("*/state/modules/*/state.json")
+            groups = [f"{path.parent.name}-{json.loads(path.read_text())['group']}" for path in memories]
+            lab.down()
+            for group in groups:
+                ControlGroup(group).remove()
 
 
 @pytest.fixture
 def make_farm() -> Iterator[MakeFarm]:
     """Builds a farm that serves; gone after the test."""
-    yield from _maker()
+    with farms() as make:
+        yield make
 
 
 @pytest.fixture(scope="module")
 def module_farm() -> Iterator[MakeFarm]:
     """The same for all tests of a module."""
-    yield from _maker()
+    with farms() as make:
+        yield make
 
 
 @pytest.fixture(scope="module")
 def calm_farm() -> Iterator[Farm]:
     """Three nodes for tests that break nothing."""
-    maker = _maker()
-    yield next(maker)()
-    next(maker, None)
+    with farms() as make:
+        yield make()

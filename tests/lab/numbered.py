@@ -34,10 +34,10 @@ while True:
     data, client = echo.recvfrom(64)
     echo.sendto(data + sys.argv[1].encode(), client)
 """
-_SOCKETS = 24
+_SOCKETS = 40
 """Each is a client of its own, so that every node has some."""
 _PAUSE_S = 0.002
-_LAST_ANSWERS_S = 0.5
+_LAST_ANSWERS_S = 3
 _NUMBER = struct.Struct("=Q")
 
 
@@ -91,7 +91,7 @@ def numbered(farm: Farm) -> Iterator[Stream]:
             _collect(clients, stream)
             time.sleep(_PAUSE_S)
         until = time.monotonic() + _LAST_ANSWERS_S
-        while time.monotonic() < until:
+        while time.monotonic() < until and stream.lost():
             _collect(clients, stream)
             time.sleep(_PAUSE_S)
         for client in clients:

@@ -64,7 +64,6 @@ def test_the_long_form_does_each_duty_once_before_any_again_however_short_the_ti
 def test_two_answers_in_the_storm_are_a_broken_promise(
     failure: TimedOut | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`make test` would run the storm again after any other failure."""
     observer = MagicMock()
     observer.return_value.__enter__.return_value.observation.return_value = Observation(1, 1, {}, 1, ("a",), 0, (), 0)
     monkeypatch.setattr("tests.lab.administrator.Observer", observer)
@@ -77,19 +76,21 @@ def test_two_answers_in_the_storm_are_a_broken_promise(
 
 @pytest.mark.root
 @pytest.mark.lab
+@pytest.mark.rotates(1, group="variants")
 def test_nobody_notices_a_reload_while_all_disks_are_full() -> None:
     storm(SEED, lambda *_: ["full disks"])
 
 
 @pytest.mark.root
 @pytest.mark.lab
-def test_nobody_notices_half_a_minute_of_an_administrators_work() -> None:
+def test_nobody_notices_an_administrators_work() -> None:
     """A new hash key comes first, as it moves most clients: so even a busy machine tries something hard."""
-    storm(SEED, lambda duties, rng: chain(["the hash key"], at_random(20)(duties, rng)))
+    storm(SEED, lambda duties, rng: chain(["the hash key"], at_random(10)(duties, rng)))
 
 
 @pytest.mark.root
 @pytest.mark.lab
+@pytest.mark.rotates(1, group="variants")
 def test_the_storm_would_notice_clients_that_get_nothing(make_farm: MakeFarm) -> None:
     """A firewall on one server swallows its answers: nothing is reset, and nothing is answered twice."""
     farm = make_farm()

@@ -12,11 +12,11 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import VIP
+from tests import forkserver
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
 from tests.lab.test_faults import part_pid
 from tests.lab.traffic import traffic
-from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -31,7 +31,7 @@ def farm(module_farm: MakeFarm) -> Farm:
 
 
 def ctl(farm: Farm, node: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return farmctl("--socket", str(farm.lab.api(node).path), *arguments)
+    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *arguments, timeout_s=PATIENCE_S)
 
 
 def with_port(farm: Farm, node: str, port: int) -> None:
@@ -58,6 +58,7 @@ def test_what_one_node_applies_is_in_force_on_all_and_no_client_notices(farm: Fa
     assert "root on node1" in ctl(farm, "node2", "history").stdout
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_an_apply_of_unchanged_files_replaces_what_another_node_has_reloaded(farm: Farm) -> None:
     def is_pending() -> bool:
         return any("is not in force" in one["text"] for one in farm.status("node1")["problems"])
@@ -87,6 +88,7 @@ def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
     assert ctl(farm, "node1", "diff").stdout == "nothing would change\n"
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
     """The change has a new heartbeat port, which the firewalls block once it is in force. So nobody serves."""
     firewall = "table inet closed { chain input { type filter hook input priority 0; udp dport 4900 drop; }; }"
@@ -111,6 +113,7 @@ def test_a_change_that_nobody_confirms_takes_itself_back(farm: Farm) -> None:
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_who_was_away_has_it_before_it_serves_and_can_be_rolled_back(farm: Farm) -> None:
     farm.lab.kill("node3")
     farm.wait_serving(NODES[:2], seconds=PATIENCE_S)
@@ -132,6 +135,7 @@ def test_who_was_away_has_it_before_it_serves_and_can_be_rolled_back(farm: Farm)
     farm.wait("it is gone everywhere", lambda: not any(8003 in ports(farm, node) for node in NODES), seconds=PATIENCE_S)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> None:
     def wait_for(port: int, *, is_there: bool) -> None:
         farm.wait(
@@ -161,7 +165,7 @@ def test_what_all_have_reloaded_is_what_later_changes_begin_with(farm: Farm) -> 
 
 
 @pytest.mark.parametrize(("delivery", "flag"), [("flood", "flood"), ("multicast", "mcast_flood")])
-@pytest.mark.rotates(1)
+@pytest.mark.rotates(2, group="variants")
 def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
     make_farm: MakeFarm, delivery: str, flag: str
 ) -> None:
@@ -187,6 +191,7 @@ def test_a_serving_farm_changes_its_delivery_only_if_the_switch_floods(
     assert applied.returncode == 0, applied.stderr
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_changes_begin_with_the_new_name_of_a_renamed_farm(make_farm: MakeFarm) -> None:
     farm = make_farm(console=True)
     with_port(farm, "node1", 8001)

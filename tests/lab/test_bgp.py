@@ -155,6 +155,7 @@ def test_traffic_enters_through_every_node(site: Site) -> None:
         assert doctor.returncode == 0, doctor.stdout
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_join_and_a_drain_reset_none_of_1000_connections(site: Site) -> None:
     farm = site.farm
     with described(farm, site.routers):
@@ -178,6 +179,7 @@ def test_a_join_and_a_drain_reset_none_of_1000_connections(site: Site) -> None:
         assert (tally.open, tally.lost, tally.strays) == (1000, 0, 0)
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_pulled_cable_costs_only_that_nodes_connections(site: Site) -> None:
     with described(site.farm, site.routers), Connections(site.farm.lab.plan, 90, ports=PORTS, vip=FAR) as connections:
         site.farm.lab.link_down("node3")
@@ -187,6 +189,7 @@ def test_a_pulled_cable_costs_only_that_nodes_connections(site: Site) -> None:
         assert site.answering(FAR6) == NODES - {"node3"}
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_restart_or_a_hang_of_farmd_withdraws_nothing_until_the_lease_ends(site: Site) -> None:
     lab = site.farm.lab
     with described(site.farm, site.routers):
@@ -211,17 +214,19 @@ def test_a_restart_or_a_hang_of_farmd_withdraws_nothing_until_the_lease_ends(sit
 
 
 @pytest.mark.parametrize("node", ["node1", "node3"])
+@pytest.mark.rotates(2, group="faults")
 def test_the_kernel_withdraws_a_node_on_which_farmd_and_the_engine_hang(site: Site, node: str) -> None:
     with described(site.farm, site.routers):
         site.farm.lab.freeze(node)
         try:
             print(f"withdrawn after {site.wait_routed(NODES - {node}):.1f} s")
-            assert site.routers.bfd_sessions_up() == 6
+            site.farm.wait("BFD is up all the same", lambda: site.routers.bfd_sessions_up() == 6)
             assert site.answering(FAR) == NODES - {node}
         finally:
             site.farm.lab.thaw(node)
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_status_tells_what_the_routing_daemon_does_wrong(site: Site) -> None:
     routers = site.routers
 
@@ -256,12 +261,13 @@ def test_turning_bgp_off_puts_the_vips_back_on_lo(site: Site) -> None:
         reloads.rewrite(farm, ["node1"], reloads.replaced("bgp = true\n", ""))
         reloads.reload(farm, ["node1"])
         site.wait_routed(NODES - {"node1"})
-        assert "farmd-" not in shell(farm, "node1", "ip link")
+        farm.wait("its devices are gone", lambda: "farmd-" not in shell(farm, "node1", "ip link"))
         assert f"{VIP}/32" in shell(farm, "node1", "ip address show lo")
         site.wait_answered(connections)
         assert connections.tally().whole
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_without_a_common_subnet_health_and_ownership_decide(make_farm: MakeFarm) -> None:
     farm = make_farm(delivery=Delivery.EXTERNAL, routing=Routing.SUBNETS, balancer=False, clients=1)
     lab = farm.lab

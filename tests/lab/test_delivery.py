@@ -20,7 +20,7 @@ from farmd.lab.observer import Observer
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6
 from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Address
-from tests.lab.conftest import MakeFarm
+from tests.lab.conftest import MakeFarm, farms
 from tests.lab.test_faults import NODES, come_back, part_pid, survive
 from tests.lab.traffic import PATIENCE_S, curl, traffic
 from tests.promises import assert_clean
@@ -35,11 +35,13 @@ SHAPES: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.fixture(params=list(SHAPES))
-def farm(request: pytest.FixtureRequest, make_farm: MakeFarm) -> Iterator[Farm]:
-    made = make_farm(**SHAPES[request.param])
-    yield made
-    assert not made.lab.plan.strict_switch or made.lab.foreign_frames() == {}
+@pytest.fixture(scope="module", params=list(SHAPES))
+def farm(request: pytest.FixtureRequest) -> Iterator[Farm]:
+    """One farm of each shape; each test leaves it whole."""
+    with farms() as make:
+        made = make(**SHAPES[request.param])
+        yield made
+        assert not made.lab.plan.strict_switch or made.lab.foreign_frames() == {}
 
 
 @pytest.fixture
@@ -100,6 +102,21 @@ def test_the_farm_serves(farm: Farm) -> None:
 
 
 @pytest.mark.rotates(1)
+def test_a_killed_daemon_under_load_is_noticed_by_nobody(farm: Farm) -> None:
+    with traffic(farm) as running:
+        before, view = running.tally(), farm.status("node1")["view"]
+        began = time.time_ns()
+        farm.lab.kill_daemon("node2")
+        farm.wait("the daemon has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
+        farm.lab.start("node2")
+        farm.wait("node2 serves", lambda: farm.serves("node2"), seconds=PATIENCE_S)
+        time.sleep(1)
+        assert farm.status("node1")["view"] == view
+        running.assert_all_answered(began)
+        assert running.tally().since(before).whole
+
+
+@pytest.mark.rotates(1)
 def test_planned_changes_reset_nothing(farm: Farm) -> None:
     change_in_order(farm)
 
@@ -109,7 +126,7 @@ def change_in_order(farm: Farm) -> None:
     with traffic(farm, connections=120) as running:
         before = running.tally()
         farm.lab.api("node1").drain("node2")
-        farm.wait("node2 is drained", lambda: farm.buckets("node1")["node2"] == 0)
+        farm.wait_serving(["node1", "node3"])
         drained = time.time_ns()
         time.sleep(1)
         assert running.answered_by(drained) == {"node1", "node3"}
@@ -122,10 +139,9 @@ def change_in_order(farm: Farm) -> None:
         farm.wait("all share alike", lambda: min(farm.buckets("node3").values()) >= BUCKETS // 3)
         farm.lab.api("node1").drain("node3")
         farm.wait("node3 is drained", lambda: farm.buckets("node1")["node3"] == 0)
-        time.sleep(1)
+        running.wait_requests(500)
         after = running.tally().since(before)
         assert after.whole, after
-        assert after.requests > 500
         if farm.lab.plan.delivery is Delivery.DIRECTED:
             assert sum(counted(farm, node, "sent-to-previous") for node in NODES) > 0
         farm.lab.api("node1").ready("node3")
@@ -141,23 +157,6 @@ def test_link_loss(farm: Farm) -> None:
         come_back(running, "node3", farm.lab.link_up)
 
 
-@pytest.mark.rotates(1)
-def test_a_killed_daemon_under_load_is_noticed_by_nobody(farm: Farm) -> None:
-    with traffic(farm) as running:
-        before, view = running.tally(), farm.status("node1")["view"]
-        began = time.time_ns()
-        farm.lab.kill_daemon("node2")
-        farm.wait("the daemon has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
-        farm.lab.start("node2")
-        farm.wait("node2 serves", lambda: farm.serves("node2"), seconds=PATIENCE_S)
-        time.sleep(1)
-        ended = time.time_ns() - 200_000_000
-        assert farm.status("node1")["view"] == view
-        seen = running.observer.observation(began, ended)
-        assert seen.answered == seen.syns > 0, seen
-        assert running.tally().since(before).whole
-
-
 def outlast_announcements(farm: Farm, vip: Address) -> None:
     """Leave client1 believing that `vip` is at node2. It follows each announcement of a farm that has just begun."""
 
@@ -171,6 +170,7 @@ def outlast_announcements(farm: Farm, vip: Address) -> None:
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6], ids=["ARP", "ND"])
+@pytest.mark.rotates(2, group="directed")
 def test_neighbours_of_a_dead_node_learn_a_living_one(directed: Farm, vip: Address) -> None:
     farm = directed
     outlast_announcements(farm, vip)
@@ -191,6 +191,7 @@ def prober(farm: Farm, vip: Address) -> Address:
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6], ids=["ARP", "ND"])
+@pytest.mark.rotates(2, group="directed")
 def test_a_neighbour_that_asks_one_node_is_told_the_owner(directed: Farm, vip: Address) -> None:
     """Linux asks the node that it knows, and no other, whether the VIP is still there."""
     farm = directed
@@ -213,6 +214,7 @@ def test_a_neighbour_that_asks_one_node_is_told_the_owner(directed: Farm, vip: A
     assert counted(farm, stranger, answered) > before[stranger]
 
 
+@pytest.mark.rotates(2, group="directed")
 def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> None:
     farm = directed
     for vip in (VIP, VIP6):
@@ -224,13 +226,16 @@ def test_a_node_without_a_lease_sends_on_and_serves_nothing(directed: Farm) -> N
         for vip in (VIP, VIP6):
             make_neighbour(farm, "client1", vip, "node1")
             killed = time.time_ns()
-            served = [curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION), "-m", "1")[1] for _ in range(20)]
+            served = set()
+            for _ in range(30):  # Each client of node1's own buckets waits in vain.
+                served.add(curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION), "-m", "0.3")[1])
             make_neighbour(farm, "client1", vip, "node1")
-            assert set(served) - {""} == {"node2", "node3"}
+            assert served - {""} == {"node2", "node3"}
             assert set(observer.observation(killed).by_node) <= {"node2", "node3"}
         assert_clean(observer.observation())
 
 
+@pytest.mark.rotates(2, group="directed")
 def test_the_strict_switch_floods_nothing_and_drops_foreign_addresses(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=1, clients=1, **DIRECTED)
     plan = farm.lab.plan

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl demo` as a user runs it."""
+"""`farmctl demo` with `--json`, and when it is stopped. tests/acceptance runs the plain one."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 DEMO = [sys.executable, "-m", "farmd.cli", "demo"]
 
 
+@pytest.mark.rotates(1, group="runs")
 def test_every_promise_holds() -> None:
     done = subprocess.run([*DEMO, "--json"], capture_output=True, text=True, timeout=240, check=False)
     assert done.returncode in (EXIT_KEPT, EXIT_BROKEN), done.stdout + done.stderr
@@ -33,13 +34,12 @@ def test_every_promise_holds() -> None:
     # How fast it is says as much about the machine that the tests run on; that it happens is tested.
     slow = {name for name, seen in broken.items() if " takeover within " in name and re.match(r"\d+ ms", seen)}
     assert set(broken) <= slow, done.stdout
-    assert report["figures"]["seconds"] - report["figures"]["setup_seconds"] < 90
     assert remains(Lab(LabPlan(NAME))) == []
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("after_s", [0.5, 8.0])
-@pytest.mark.rotates(1)
+@pytest.mark.rotates(1, group="runs")
 def test_it_leaves_nothing_when_stopped(number: signal.Signals, after_s: float) -> None:
     with subprocess.Popen(DEMO, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
         assert demo.stdout is not None

@@ -93,6 +93,7 @@ def test_a_good_node_has_nothing_to_mend(calm_farm: Farm) -> None:
     }
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_the_text_for_people_names_the_fix(calm_farm: Farm) -> None:
     words = [word for word in command(calm_farm.lab, "node1") if word != "--json"]
     undo = f"bridge fdb add {VIRTUAL_MAC.hex(':')} dev eth0 self permanent"
@@ -105,6 +106,7 @@ def test_the_text_for_people_names_the_fix(calm_farm: Farm) -> None:
     assert done.stderr.startswith("farmctl: node1: 1 check failed.")
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_virtual_mac_that_the_nic_does_not_take(calm_farm: Farm) -> None:
     undo = f"bridge fdb add {VIRTUAL_MAC.hex(':')} dev eth0 self permanent"
     with deaf(calm_farm.lab, "node1"):
@@ -118,6 +120,7 @@ def test_a_virtual_mac_that_the_nic_does_not_take(calm_farm: Farm) -> None:
 @pytest.mark.parametrize(
     ("vip", "add"), [(str(VIP), f"{VIP}/24 dev eth0"), (str(VIP6), f"{VIP6}/64 dev eth0 nodad")], ids=["v4", "v6"]
 )
+@pytest.mark.rotates(2, group="faults")
 def test_a_stranger_with_the_vip_is_named(calm_farm: Farm, vip: str, add: str) -> None:
     lab = calm_farm.lab
     with changed(lab, "client1", f"ip addr add {add}", f"ip addr del {add.removesuffix(' nodad')}"):
@@ -130,6 +133,7 @@ def test_a_stranger_with_the_vip_is_named(calm_farm: Farm, vip: str, add: str) -
     }
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_vip_in_the_wrong_place(calm_farm: Farm) -> None:
     add = f"{VIP}/32 dev eth0"
     with changed(calm_farm.lab, "node3", f"ip addr add {add}", f"ip addr del {add}"):
@@ -166,6 +170,7 @@ def test_a_switch_that_floods_passes_the_flooding_test(calm_farm: Farm) -> None:
         assert code == 0
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_port_that_does_not_flood_fails_it_on_both_sides(calm_farm: Farm) -> None:
     lab = calm_farm.lab
     port = lab.plan.host("node2").links[0].port
@@ -189,6 +194,7 @@ def test_a_port_that_does_not_flood_fails_it_on_both_sides(calm_farm: Farm) -> N
     }
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_peers_that_fail_are_told_apart(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=3, clients=1)
     farm.lab.kill("node2")
@@ -234,6 +240,7 @@ def test_before_the_first_start_nothing_is_wrong_that_farmd_would_set(fresh_node
     assert findings["farmd"][0]["level"] == "warn"
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_foreign_program_a_taken_port_and_an_open_key_are_found(fresh_node: Lab, tmp_path: Path) -> None:
     lab, node = fresh_node, fresh_node.plan.host("node1")
     program = foreign_program(tmp_path)

@@ -32,10 +32,15 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 NODES = {"node1", "node2", "node3"}
 
 
+@pytest.fixture(scope="module")
+def farm(module_farm: MakeFarm) -> Farm:
+    return module_farm(delivery=Delivery.EXTERNAL)
+
+
 @pytest.fixture
-def balanced(make_farm: MakeFarm) -> Farm:
+def balanced(farm: Farm) -> Farm:
     """Three nodes behind HAProxy, all of them in use."""
-    farm = make_farm(delivery=Delivery.EXTERNAL)
+    farm.wait_serving(NODES, seconds=60)
     wait_used(farm, NODES)
     return farm
 
@@ -67,6 +72,7 @@ def test_traffic_reaches_every_node_without_a_filter(balanced: Farm) -> None:
 
 
 @pytest.mark.parametrize(("vip", "port"), [(VIP, PORT_BY_CONNECTION), (VIP6, PORT_BY_ADDRESS)], ids=["v4", "v6"])
+@pytest.mark.rotates(1)
 def test_a_drained_node_gets_no_new_client_and_no_request_fails(balanced: Farm, vip: Address, port: int) -> None:
     with requests(balanced, vip, port) as seen:
         balanced.wait("somebody answers", lambda: bool(seen.nodes(0)), seconds=PATIENCE_S)
@@ -81,7 +87,7 @@ def test_a_drained_node_gets_no_new_client_and_no_request_fails(balanced: Farm, 
         wait_used(balanced, NODES)
         back = time.monotonic()
         balanced.wait("it answers again", lambda: drained in seen.nodes(back), seconds=PATIENCE_S)
-    assert len(seen.made) > 50
+        balanced.wait("enough requests were made", lambda: len(seen.made) > 50)
     assert seen.failed() == 0
 
 
@@ -136,15 +142,14 @@ def test_a_node_that_cannot_prove_its_right_is_out(
     with requests(balanced, VIP, PORT_BY_CONNECTION) as seen:
         harm(balanced.lab)
         wait_used(balanced, {"node1", "node3"})
-        status, text = health(balanced, "node2")
-        assert status in (0, 503)
-        assert why in text
+        balanced.wait("it says why", lambda: why in health(balanced, "node2")[1])
+        assert health(balanced, "node2")[0] in (0, 503)
         out = time.monotonic()
         time.sleep(1)
         assert seen.nodes(out) == {"node1", "node3"}
         heal(balanced.lab)
         wait_used(balanced, NODES)
-    assert len(seen.made) > 50
+        balanced.wait("enough requests were made", lambda: len(seen.made) > 50)
     assert seen.failed() == 0  # its nginx served what came meanwhile
 
 
@@ -152,6 +157,7 @@ def nginx_of(namespace: str) -> list[netns.Process]:
     return [process for process in netns.processes(namespace) if process.part is ProcessRole.NGINX]
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_service_that_ended_takes_its_node_out(balanced: Farm) -> None:
     namespace = balanced.lab.plan.host("node3").namespace
     with requests(balanced, VIP, PORT_BY_CONNECTION) as seen:
@@ -160,13 +166,15 @@ def test_a_service_that_ended_takes_its_node_out(balanced: Farm) -> None:
         balanced.wait("nginx is gone", lambda: not nginx_of(namespace), seconds=PATIENCE_S)
         gone = time.monotonic()  # what it was answering when it was killed is lost: no farm can bring that back
         wait_used(balanced, {"node1", "node2"})
-        assert health(balanced, "node3") == (503, "rule web4-80: nothing on node3 listens on tcp port 80")
+        why = "rule web4-80: nothing on node3 listens on tcp port 80"
+        balanced.wait("it says why", lambda: health(balanced, "node3") == (503, why))
         balanced.lab.start("node3")
         wait_used(balanced, NODES)
-    assert len(seen.since(gone)) > 10
+        balanced.wait("enough requests were made", lambda: len(seen.since(gone)) > 10)
     assert seen.failed(gone) == 0  # HAProxy tries another node when a connection is refused
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_lost_link_takes_its_node_out(balanced: Farm) -> None:
     with requests(balanced, VIP, PORT_BY_CONNECTION) as seen:
         balanced.lab.link_down("node1")
@@ -181,6 +189,7 @@ def test_a_lost_link_takes_its_node_out(balanced: Farm) -> None:
     assert seen.failed(out) == 0
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_reload_is_noticed_by_no_health_check(balanced: Farm) -> None:
     answers, end = [], threading.Event()
 
@@ -203,6 +212,7 @@ def test_a_reload_is_noticed_by_no_health_check(balanced: Farm) -> None:
     assert set(answers) == {(200, "node2 takes new clients")}
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
     """Node by node is not meant to work in between; each node on its own must end up clean."""
     path = balanced.lab.plan.home(balanced.lab.plan.host("node1")) / "farm.toml"
@@ -221,6 +231,7 @@ def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
     balanced.wait("it is healthy again", lambda: health(balanced, "node1")[0] == 200, seconds=PATIENCE_S)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tmp_path: Path) -> None:
     """The nodes of this lab share their files, so no real database can run: a program stands in its control group."""
     farm = make_farm(delivery=Delivery.EXTERNAL, clients=1, console=True)

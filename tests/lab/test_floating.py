@@ -34,6 +34,7 @@ command = "HOOK"
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.DIRECTED])
+@pytest.mark.rotates(1)
 def test_a_router_has_its_vips_on_the_preferred_node(make_farm: MakeFarm, delivery: Delivery) -> None:
     farm = make_farm(delivery=delivery)
     plan = farm.lab.plan
@@ -53,14 +54,19 @@ def test_a_router_has_its_vips_on_the_preferred_node(make_farm: MakeFarm, delive
         (folder / "module.toml").write_text(text)
         farm.lab.api(node).reload()
 
+    def wait_announced(node: str) -> None:
+        """In `directed` the former owner forwards packets for the VIP, so an answer does not show this."""
+        mac = plan.host(node).links[0].mac_text
+        farm.wait(f"client1 knows {node}", lambda: mac in shell(farm, "client1", f"ip neighbour show {FLOATING}"))
+
     def serves_all(node: str) -> None:
         wait_owner(farm, "gate", node)
         for host in ("client1", next(other for other in NODES if other != node)):
             for vip in (FLOATING, f"[{FLOATING6}]"):
                 url = f"http://{vip}:{PORT_BY_ADDRESS}/"
-                farm.wait(f"{host} reaches {url}", lambda: curl(farm, host, url, "-m", "1")[1] == node, seconds=5)  # noqa: B023
+                farm.wait(f"{host} reaches {url}", lambda: curl(farm, host, url, "-m", "1")[1] == node)  # noqa: B023
+        wait_announced(node)
         shell(farm, "client1", f"ping -c 2 -i 0.2 -W 2 {FAR}")  # Routed, and answered to the VIP.
-        assert plan.host(node).links[0].mac_text in shell(farm, "client1", f"ip neighbour show {FLOATING}")
         shell(farm, node, f"ping -c 1 -W 2 -I {FLOATING} {far_side}")
         other = next(host for host in plan.serving if host.name != node)
         assert curl(farm, node, f"http://{other.addresses[0].ip}/", "--interface", FLOATING)[1] == other.name
@@ -69,16 +75,19 @@ def test_a_router_has_its_vips_on_the_preferred_node(make_farm: MakeFarm, delive
         serves_all("node2")
         shell(farm, "client1", "ip neighbour flush dev eth0")  # Now it has to ask.
         serves_all("node2")
-        farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES), seconds=15)
+        farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES))
 
+        farm.wait("its hook has run", lambda: calls(farm, "node2")[-1:] == ["INSTANCE gate MASTER 150"])
         known = len(calls(farm, "node2"))
         (broken := plan.directory / f"broken-{plan.host('node2').namespace}").touch()
         serves_all("node3")
         broken.unlink()
         assert farm.wait("it is back", lambda: owner(farm, "gate") == "node2") >= 2
         serves_all("node2")
+        farm.wait("its hooks have run", lambda: len(calls(farm, "node2")) >= known + 3)
         assert calls(farm, "node2")[known:] == [f"INSTANCE gate {one} 150" for one in ("FAULT", "BACKUP", "MASTER")]
 
         farm.lab.kill("node2")
         farm.wait("the next one answers", lambda: curl(farm, "client1", f"http://{FLOATING}/", "-m", "1")[1] == "node3")
+        wait_announced("node3")
         shell(farm, "client1", f"ping -c 1 -W 2 {FAR}")

@@ -47,12 +47,25 @@ def on(farm: Farm, host: str, *argv: str) -> str:
 
 def everybody_is_served(farm: Farm) -> bool:
     """30 new connections by IPv4 and IPv6, spread over all nodes."""
-    tries = [curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION), "-m", "1") for vip in (VIP, VIP6) * 15]
-    return [status for status, _ in tries] == [0] * 30 and {node for _, node in tries} == set(NODES)
+    urls = [url_of(vip, PORT_BY_CONNECTION) for vip in (VIP, VIP6) * 15]
+    status, said = curl(farm, "client1", *urls, "-m", "1", "--fail-early", "-H", "Connection: close")
+    return status == 0 and set(said.split()) == set(NODES)
 
 
 def has_told(farm: Farm, node: str, kind: str) -> bool:
     return bool(farm.first_event(node, kind, after=0))
+
+
+def wait_first_problem(farm: Farm, node: str, words: str):
+    """Return the first problem of `node`, once it has these words."""
+    first = []
+
+    def is_first() -> bool:
+        first[:] = farm.status(node)["problems"][:1]
+        return any(words in one["text"] for one in first)
+
+    farm.wait(f"the first problem of {node} says {words!r}", is_first)
+    return first[0]
 
 
 def stop_nginx(farm: Farm, node: str) -> None:
@@ -69,12 +82,13 @@ def test_vips_that_vanish_come_back(calm_farm: Farm) -> None:
         last = calm_farm.last_event("node2")
         on(calm_farm, "node2", "ip", "addr", "del", f"{VIP}/32", "dev", "lo")
         on(calm_farm, "node2", "ip", "addr", "del", f"{VIP6}/128", "dev", "lo")
-        calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm), seconds=10)
-        assert calm_farm.first_event("node2", "host.mended", after=last)
+        calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm))
+        calm_farm.wait("farmd says so", lambda: bool(calm_farm.first_event("node2", "host.mended", after=last)))
         assert connections.tally().since(before).whole
 
 
 @pytest.mark.parametrize("lost", ["vip", "filter"])
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_whose_vip_or_filter_vanishes_while_its_farmd_hangs_hands_over_soon(
     make_farm: MakeFarm, lost: str
 ) -> None:
@@ -86,32 +100,37 @@ def test_a_node_whose_vip_or_filter_vanishes_while_its_farmd_hangs_hands_over_so
         on(farm, "node2", "ip", "addr", "del", f"{VIP}/32", "dev", "lo")
     else:
         shutil.rmtree(farm.lab.plan.pins / "node2")
-    farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=HANG_S / 3)
-    assert "farmd does not run there" in str(farm.status("node1")["problems"])
+    farm.wait(
+        "node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=HANG_S - 6
+    )  # Before the hang alone would do it.
+    farm.wait("node1 says why", lambda: "farmd does not run there" in str(farm.status("node1")["problems"]))
     assert {curl(farm, "client1", url_of(VIP, PORT_BY_CONNECTION))[1] for _ in range(20)} == {"node1", "node3"}
     farm.lab.thaw("node2", [ProcessRole.DAEMON])
     farm.wait("everybody is served", lambda: farm.buckets("node1")["node2"] > 0 and everybody_is_served(farm))
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_a_filter_that_vanishes_comes_back(calm_farm: Farm) -> None:
     """It ends with its pins, as when somebody tidies /sys/fs/bpf."""
     pins = calm_farm.lab.plan.pins / "node2"
     names = {pin.name for pin in pins.iterdir() if not pin.name.startswith("qdisc-")}
     last = calm_farm.last_event("node2")
     shutil.rmtree(pins)
-    calm_farm.wait("farmd says so", lambda: bool(calm_farm.first_event("node2", "host.mended", after=last)), seconds=10)
-    assert everybody_is_served(calm_farm)
+    calm_farm.wait("farmd says so", lambda: bool(calm_farm.first_event("node2", "host.mended", after=last)))
+    calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm))
     assert {pin.name for pin in pins.iterdir()} == names, "the next engine needs them"
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_settings_that_keep_a_host_quiet_are_mended(calm_farm: Farm) -> None:
     """Or it tells neighbours its own MAC address for the VIP, and they send it everybody's packets."""
     names = [f"net.ipv4.conf.{name}.{key}" for name in ("all", "eth0") for key in ("arp_ignore", "arp_announce")]
     before = on(calm_farm, "node2", "sysctl", *names)
     on(calm_farm, "node2", "sysctl", "-w", *(f"{name}=0" for name in names))
-    calm_farm.wait("they are back", lambda: on(calm_farm, "node2", "sysctl", *names) == before, seconds=10)
+    calm_farm.wait("they are back", lambda: on(calm_farm, "node2", "sysctl", *names) == before)
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_another_mac_address_is_followed(calm_farm: Farm) -> None:
     """A bond takes another one when it loses the interface that its address came from."""
     mac = calm_farm.lab.plan.host("node2").links[0].mac_text
@@ -120,23 +139,24 @@ def test_another_mac_address_is_followed(calm_farm: Farm) -> None:
         for address in ("02:fa:00:01:00:77", mac):
             on(calm_farm, "node2", "ip", "link", "set", "eth0", "address", address)
             time.sleep(1.5)
-            calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm), seconds=10)
+            calm_farm.wait("everybody is served", lambda: everybody_is_served(calm_farm))
         assert connections.tally().since(before).whole
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_that_cannot_have_a_vip_hands_over(make_farm: MakeFarm) -> None:
     farm = make_farm()
     on(farm, "node2", "sh", "-c", "echo 1 > /proc/sys/net/ipv6/conf/lo/disable_ipv6")
     farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=PATIENCE_S)
-    first = farm.status("node2")["problems"][0]
-    assert (first["severity"], str(VIP6) in first["text"]) == ("error", True), first
+    assert wait_first_problem(farm, "node2", str(VIP6))["severity"] == "error"
     assert {curl(farm, "client1", url_of(VIP6, PORT_BY_CONNECTION))[1] for _ in range(20)} == {"node1", "node3"}
     on(farm, "node2", "sh", "-c", "echo 0 > /proc/sys/net/ipv6/conf/lo/disable_ipv6")
     farm.wait_serving(NODES, seconds=PATIENCE_S)
-    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
-    assert not farm.status("node2")["problems"]
+    farm.wait("everybody is served", lambda: everybody_is_served(farm))
+    farm.wait("nothing is wrong", lambda: not farm.status("node2")["problems"])
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_without_its_default_route_hands_over_but_the_last_one_serves_on(make_farm: MakeFarm) -> None:
     farm = make_farm()
     gateway = "10.77.0.201"
@@ -150,7 +170,7 @@ def test_a_node_without_its_default_route_hands_over_but_the_last_one_serves_on(
     time.sleep(2)  # farmd must have seen the route.
     on(farm, "node2", "ip", "route", "del", "default")
     farm.wait("node2 owns nothing", lambda: farm.buckets("node1")["node2"] == 0, seconds=PATIENCE_S)
-    assert "default route" in farm.status("node2")["problems"][0]["text"]
+    wait_first_problem(farm, "node2", "default route")
     for node in ("node1", "node3"):
         on(farm, node, "ip", "route", "del", "default")
         farm.wait("it says so", partial(has_told, farm, node, "host.trouble"), seconds=PATIENCE_S)
@@ -161,6 +181,7 @@ def test_a_node_without_its_default_route_hands_over_but_the_last_one_serves_on(
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_an_interface_that_is_made_again_is_filtered(make_farm: MakeFarm) -> None:
     farm = make_farm()
     plan = farm.lab.plan
@@ -172,18 +193,20 @@ def test_an_interface_that_is_made_again_is_filtered(make_farm: MakeFarm) -> Non
     netns.ip_batch(node.namespace, render.host_batch(node))
     farm.wait_serving(NODES, seconds=PATIENCE_S)
     with traffic(farm):
-        farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
+        farm.wait("everybody is served", lambda: everybody_is_served(farm))
     assert list(filters_of(farm, "node3")) == ["eth0"]
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_an_interface_with_another_name_is_followed_where_farm_toml_names_none(make_farm: MakeFarm) -> None:
     farm = make_farm()
     edit(file_of(farm, "node3"), 'interfaces = ["eth0"]', "")
     farm.lab.api("node3").reload()
     farm.wait("farmd has started again", lambda: bool(farm.first_event("node3", "engine.found", after=0)))
-    for words in ("eth0 down", "eth0 name lan0", "lan0 up"):
-        on(farm, "node3", "ip", "link", "set", *words.split())
+    on(farm, "node3", "ip", "link", "set", "eth0", "down")
     farm.wait("node3 owns nothing", lambda: farm.buckets("node1")["node3"] == 0, seconds=PATIENCE_S)
+    for words in ("eth0 name lan0", "lan0 up"):
+        on(farm, "node3", "ip", "link", "set", *words.split())
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
@@ -196,6 +219,7 @@ def move_to_a_bridge(farm: Farm, node: str) -> None:
     farm.wait("farmd has followed", lambda: bool(farm.first_event(node, "filter.attached", after=last)), seconds=60)
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_follows_its_address_to_a_bridge_and_takes_over_there(make_farm: MakeFarm) -> None:
     """Of two nodes, the survivor must hear its gateway. A socket on the bridge's port would not."""
     farm = make_farm(nodes=2, profile=Profile.AVAILABLE)
@@ -209,6 +233,7 @@ def test_a_node_follows_its_address_to_a_bridge_and_takes_over_there(make_farm: 
     assert {curl(farm, "client1", url_of(vip, PORT_BY_CONNECTION)) for vip in (VIP, VIP6) * 10} == {(0, "node1")}
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_whose_filter_misses_frames_gives_its_clients_away(make_farm: MakeFarm) -> None:
     """Its filter no longer knows the interface, as when a driver gives frames the index of another device."""
     farm = make_farm()
@@ -221,16 +246,17 @@ def test_a_node_whose_filter_misses_frames_gives_its_clients_away(make_farm: Mak
     with closing(Generations.open(config.pin_dir)) as filter_:
         filter_.update_interfaces(tables.encode(config, bytes(16), []))
         farm.wait("node3 owns nothing", lambda: farm.buckets("node1")["node3"] == 0, seconds=PATIENCE_S)
-        assert "filter-bypassed" in codes()
+        farm.wait("it says why", lambda: "filter-bypassed" in codes())
         filter_.update_interfaces(tables.encode(config, bytes(16), known))
     farm.wait_serving(NODES, seconds=60)
-    assert "filter-bypassed" not in codes()
+    farm.wait("the problem is gone", lambda: "filter-bypassed" not in codes())
 
     on(farm, "node3", "tc", "qdisc", "del", "dev", "eth0", "clsact")
     show = ["tc", "filter", "show", "dev", "eth0", "egress"]
     farm.wait("the fence is back", lambda: "farm_fence" in on(farm, "node3", *show))
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_node_in_a_bridge_with_another_mac_address_is_no_other_host(make_farm: MakeFarm) -> None:
     """Its filter answers for the VIPs first at the port's MAC address, and then at the bridge's."""
     farm = make_farm(delivery=Delivery.DIRECTED)
@@ -273,6 +299,7 @@ for _ in range(60):
 """
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_clone_at_another_address_is_named_and_a_stranger_without_the_key_is_not(make_farm: MakeFarm) -> None:
     farm = make_farm()
     on(farm, "client2", sys.executable, "-c", CLONE, str(file_of(farm, "node2")), "without the key")
@@ -287,14 +314,14 @@ def test_a_clone_at_another_address_is_named_and_a_stranger_without_the_key_is_n
     farm.wait("it is gone", lambda: not farm.status("node1")["problems"])
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_dead_service_is_the_first_problem(make_farm: MakeFarm) -> None:
     farm = make_farm()
     node = farm.lab.plan.host("node1")
-    assert all(one["served"] for one in farm.status("node1")["services"])
+    farm.wait("each rule is served", lambda: all(one["served"] for one in farm.status("node1")["services"]))
     stop_nginx(farm, "node1")
-    farm.wait("a service is missed", lambda: not farm.status("node1")["services"][0]["served"], seconds=10)
-    first = farm.status("node1")["problems"][0]
-    assert (first["severity"], first["text"][:28]) == ("error", "nothing listens on web4-80, ")
+    farm.wait("a service is missed", lambda: not farm.status("node1")["services"][0]["served"])
+    assert wait_first_problem(farm, "node1", "nothing listens on web4-80, ")["severity"] == "error"
     api = farm.lab.plan.home(node) / "api.sock"
     shown = subprocess.run(
         [sys.executable, "-m", "farmd.cli", "--socket", str(api), "status", "--check"],
@@ -305,18 +332,17 @@ def test_a_dead_service_is_the_first_problem(make_farm: MakeFarm) -> None:
     assert shown.returncode == 3
     assert "NOT HEALTHY: " in shown.stdout
     farm.lab.start("node1")
-    farm.wait("it is served again", lambda: not farm.status("node1")["problems"], seconds=10)
+    farm.wait("it is served again", lambda: not farm.status("node1")["problems"])
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_a_host_that_has_the_virtual_mac_is_named(calm_farm: Farm) -> None:
     mac = calm_farm.lab.plan.host("client2").links[0].mac_text
     try:
         on(calm_farm, "client2", "ip", "link", "set", "eth0", "address", VIRTUAL_MAC.hex(":"))
         calm_farm.lab.exec("client2", ["ping", "-c1", "-W1", "10.77.0.253"])  # nobody is there: asked for by broadcast
-        calm_farm.wait("node1 names it", lambda: bool(calm_farm.status("node1")["problems"]), seconds=10)
-        first = calm_farm.status("node1")["problems"][0]
         address = calm_farm.lab.plan.host("client2").addresses[0].ip
-        assert first["text"].startswith(f"{address} sends from the farm's virtual MAC"), first
+        wait_first_problem(calm_farm, "node1", f"{address} sends from the farm's virtual MAC")
     finally:
         on(calm_farm, "client2", "ip", "link", "set", "eth0", "address", mac)
 
@@ -329,22 +355,24 @@ wire.send(b"\\xff" * 6 + bytes.fromhex(sys.argv[1]) + b"\\x88\\xb5" + bytes(46))
 """
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_one_frame_from_the_virtual_mac_keeps_nobody_out(calm_farm: Farm) -> None:
     """The switch brings that address to one port from then on, so the farm moves to another one."""
     farm, mac = calm_farm, VIRTUAL_MAC.hex(":")
     switch = netns.enter(farm.lab.plan.switch, ["bridge", "fdb", "show"])
     on(farm, "client2", sys.executable, "-c", FORGE, VIRTUAL_MAC.hex())
     farm.wait("node1 says so", lambda: f"virtual MAC: VIPs are at {mac[:-1]}" in str(farm.status("node1")["problems"]))
-    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=20)
+    farm.wait("everybody is served", lambda: everybody_is_served(farm))
     (learned,) = (line for line in netns.tool(switch, subject="switch").splitlines() if line.startswith(mac))
     port = learned.split()[2]
     netns.tool(
         netns.enter(farm.lab.plan.switch, ["bridge", "fdb", "del", mac, "dev", port, "master"]), subject="switch"
     )
-    farm.wait("VIPs are back", lambda: "VIPs are at" not in str(farm.status("node1")["problems"]), seconds=20)
-    farm.wait("everybody is served there, too", lambda: everybody_is_served(farm), seconds=20)
+    farm.wait("VIPs are back", lambda: "VIPs are at" not in str(farm.status("node1")["problems"]))
+    farm.wait("everybody is served there, too", lambda: everybody_is_served(farm))
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_another_host_that_has_a_vip_is_named(calm_farm: Farm) -> None:
     try:
         on(calm_farm, "client2", "ip", "address", "add", f"{VIP}/32", "dev", "eth0")
@@ -371,6 +399,7 @@ wire.send((arp_announcement if vip.version == 4 else advertisement)(bytes.fromhe
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6])
+@pytest.mark.rotates(3, group="shared farm")
 def test_another_host_that_announces_a_vip_once_is_named(calm_farm: Farm, vip: Address) -> None:
     """It has no such address, so it answers nobody who asks for it; but neighbours believe it."""
     mac = bytes([2, 0, 0, 0, 0xBE, vip.version])
@@ -397,6 +426,7 @@ for _ in range(4):
 """
 
 
+@pytest.mark.rotates(3, group="shared farm")
 def test_who_takes_the_servers_own_addresses_does_not_silence_them(calm_farm: Farm) -> None:
     """Their kernels believe him, and send him what is for other servers: heartbeats, too."""
     farm = calm_farm
@@ -415,11 +445,12 @@ REDIRECT = """table inet web {
 }"""
 
 
+@pytest.mark.rotates(3, group="own farm")
 def test_a_service_behind_nat_is_no_dead_one_and_a_drain_keeps_its_connections(make_farm: MakeFarm) -> None:
-    farm = make_farm()
+    farm = make_farm(clients=1, client_addresses=50)  # So many that node1 has one of them.
     node, client = farm.lab.plan.host("node1"), farm.lab.plan.host("client1")
     stop_nginx(farm, "node1")
-    farm.wait("a service is missed", lambda: not farm.status("node1")["services"][0]["served"], seconds=20)
+    farm.wait("a service is missed", lambda: not farm.status("node1")["services"][0]["served"])
     netns.start_detached(
         node.namespace,
         [sys.executable, "-m", "http.server", "--bind", "::", "9080"],
@@ -440,7 +471,7 @@ def test_a_service_behind_nat_is_no_dead_one_and_a_drain_keeps_its_connections(m
     with opened:
         farm.lab.api("node1").drain("node1")
         farm.wait("node1 is drained", lambda: farm.buckets("node2")["node1"] == 0)
-        farm.wait("it is counted", lambda: farm.connections("node2")["node1"] == 1, seconds=10)
+        farm.wait("it is counted", lambda: farm.connections("node2")["node1"] == 1)
         opened.sendall(b"GET / HTTP/1.0\r\n\r\n")
         assert opened.recv(100).startswith(b"HTTP/1.0 200")
     farm.wait("it has ended", lambda: farm.connections("node2")["node1"] == 0, seconds=30)

@@ -56,12 +56,17 @@ vrrp_script ${NAME} { \\
 CLIENT = f"""
 import http.client, select, sys, time
 kept = http.client.HTTPConnection("{FLOATING}", timeout=20)
-longest, last = 0.0, None
+def resent():
+    names, values = (line.split() for line in open("/proc/net/snmp") if line.startswith("Tcp:"))
+    return values[names.index("RetransSegs")]
+longest = 0.0
 while not select.select([sys.stdin], [], [], 0.02)[0]:
+    began, before = time.monotonic(), resent()
     for connection in (kept, http.client.HTTPConnection("{FLOATING}", timeout=20)):
         connection.request("GET", "/")
         connection.getresponse().read()
-    longest, last = max(longest, time.monotonic() - (last or time.monotonic())), time.monotonic()
+    if resent() != before:  # Else it has only waited for a processor.
+        longest = max(longest, time.monotonic() - began)
 print(longest)
 """
 
@@ -129,7 +134,7 @@ def react_to_faults(farm: Farm) -> list[list[list[str]]]:
 
 @contextmanager
 def undisturbed_client(farm: Farm) -> Iterator[None]:
-    """A client with one lasting connection, and ever new ones. None is reset, and none waits for a second."""
+    """A client with one lasting connection, and ever new ones. None is reset, and no lost packet costs a second."""
     command = farm.lab.command("client2", [sys.executable, "-c", CLIENT])
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         yield

@@ -20,6 +20,7 @@ from farmd.cli.main import run
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.lab import netns
 from farmd.lab.demo import remains
+from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab, make_folder
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import LabPlan
@@ -52,11 +53,13 @@ def test_up_and_down_repeat(tmp_path: Path) -> None:
     try:
         lab.up()
         lab.up()
+        Farm(lab).wait_serving(["node1", "node2"], seconds=60)
         assert ProcessRole.NGINX in parts(lab, "node1")
         assert {ProcessRole.DAEMON} <= parts(lab, "witness")
         assert ProcessRole.NGINX not in parts(lab, "witness")
         assert Lab.open(lab.plan.name).plan == lab.plan
-        first = {process.pid for process in netns.processes(lab.plan.host("node1").namespace)}
+        running = netns.processes(lab.plan.host("node1").namespace)
+        first = {process.pid for process in running if process.part is not ProcessRole.OTHER}
         lab.up()
         assert first <= {process.pid for process in netns.processes(lab.plan.host("node1").namespace)}
     finally:
@@ -107,12 +110,11 @@ def test_a_failure_on_the_way_up_leaves_nothing(monkeypatch: pytest.MonkeyPatch)
 def test_down_clears_what_a_killed_builder_left(after_s: float) -> None:
     lab = Lab(LabPlan(lab_name(), nodes=3, clients=2))
     code = BUILD.format(name=lab.plan.name)
-    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as builder:
+    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE, process_group=0) as builder:
         assert builder.stdout is not None
         builder.stdout.readline()
         time.sleep(after_s)
-        builder.kill()
-    time.sleep(0.1)  # an `ip` that it had started may still be at work
+        os.killpg(builder.pid, signal.SIGKILL)  # With an `ip` that it has started.
     lab.down()
     assert remains(lab) == []
 

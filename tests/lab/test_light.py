@@ -44,8 +44,8 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     farm.wait("the others are ready", lambda: states(web) == ["ALONE Ready", "SECOND Ready", "SECOND Ready"])
     first = owner(farm, web, "node1")
     assert answers(farm) == {first}
-    farm.wait("all nodes reach it", lambda: reached_from(farm, *web.nodes) == {first}, seconds=5)
-    assert [problem for node in web.nodes for problem in farm.status(node)["problems"]] == []
+    farm.wait("all nodes reach it", lambda: reached_from(farm, *web.nodes) == {first})
+    farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in web.nodes))
 
     standby = next(node for node in web.nodes if node != first)
     assert [one["text"] for one in farm.events(standby) if "SECOND" in one["text"]] == ["web is SECOND (Ready)"]
@@ -57,13 +57,15 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     farm.wait("another one serves it", lambda: owner(farm, web, first) not in ("", first))
     second = owner(farm, web, first)
     assert answers(farm) == {second}
-    farm.wait("all nodes reach it there", lambda: reached_from(farm, *web.nodes) == {second}, seconds=5)
+    farm.wait("all nodes reach it there", lambda: reached_from(farm, *web.nodes) == {second})
 
     farm.lab.api(first).order_module("web", "start")
     farm.wait("it may come back", lambda: web.data(first)["state"] == "SECOND")
     assert owner(farm, web, first) == second
 
+    old = web.master(second)
     web.kill(second)
+    farm.wait("another nginx runs", lambda: web.master(second) not in (0, old))
     farm.wait("it runs again where it was", lambda: owner(farm, web, first) == second)
 
     farm.lab.kill(second)
@@ -71,6 +73,7 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     assert answers(farm) == {owner(farm, web, first)}
 
 
+@pytest.mark.rotates(1, group="jobs")
 def test_a_job_without_clients_runs_on_one_node_too(make_farm: MakeFarm) -> None:
     """An invoice run that starts on each server writes each invoice three times."""
     farm = make_farm()
@@ -98,6 +101,7 @@ setsid sh -c 'while :; do echo NODE >>TICKS; sleep 0.05; done' >/dev/null 2>&1 <
 """
 
 
+@pytest.mark.rotates(1, group="jobs")
 def test_a_job_never_runs_beside_its_successor(make_farm: MakeFarm) -> None:
     farm = make_farm(clients=1)
     nodes, ticks = [host.name for host in farm.lab.plan.serving], farm.lab.plan.directory / "ticks"

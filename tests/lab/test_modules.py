@@ -35,7 +35,9 @@ def log_of(farm: Farm, node: str, after: int) -> str:
 
 
 def answers(farm: Farm) -> set[str]:
-    return {curl(farm, "client1", URL, "-m", "2")[1] for _ in range(20)}
+    """Who answers 40 new clients, which miss no node by chance; also "" if one gets no answer."""
+    status, said = curl(farm, "client1", *[URL] * 40, "--fail-early", "-H", "Connection: close")
+    return set(said.split()) | ({""} if status else set())
 
 
 def test_it_runs_everywhere_and_its_clients_are_shared(web: LabModule) -> None:
@@ -46,7 +48,7 @@ def test_it_runs_everywhere_and_its_clients_are_shared(web: LabModule) -> None:
 def test_a_dead_application_is_started_again_at_once(web: LabModule) -> None:
     before, old = web.farm.last_event("node2"), web.master("node2")
     web.kill("node2")
-    web.farm.wait("another nginx runs", lambda: web.master("node2") not in (0, old), seconds=10)
+    web.farm.wait("another nginx runs", lambda: web.master("node2") not in (0, old))
     web.farm.wait("it has clients again", web.whole, seconds=100)
 
     told = log_of(web.farm, "node2", before)
@@ -56,6 +58,7 @@ def test_a_dead_application_is_started_again_at_once(web: LabModule) -> None:
     assert web.data("node2")["decisions"][-1]["resources"] == {"proc.nginx": "down"}
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_an_application_that_hangs_loses_its_clients_and_is_restarted(web: LabModule) -> None:
     before = web.farm.last_event("node3")
     web.freeze("node3")
@@ -86,14 +89,15 @@ def restart(web: LabModule, node: str) -> None:
     web.farm.wait("it has clients again", lambda: node in web.serving(), seconds=100)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_restart_by_order_costs_no_new_client_anything(web: LabModule) -> None:
     """What the application has not accepted when it closes its port is reset: it must have accepted the last."""
     with Newcomers(web.farm.lab.plan, every_s=0.002, port=PORT, ipv6=False) as newcomers:
         began = time.time_ns()
         for node in web.nodes:
             restart(web, node)
+        web.farm.wait("enough clients have come", lambda: len(newcomers.since(began)) > 500)
     seen = newcomers.since(began)
-    assert len(seen) > 500
     assert [one for one in seen if one.fate is not Fate.ANSWERED] == []
     web.farm.wait("all serve", web.whole, seconds=100)
 
@@ -115,6 +119,7 @@ def started_on_a_disk_of_its_own(farm: Farm, node: str) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", state], check=True)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_the_application_outlives_farmd_and_loses_its_clients_also_when_the_disk_hangs(web: LabModule) -> None:
     master, before = web.master("node2"), web.farm.last_event("node2")
     with started_on_a_disk_of_its_own(web.farm, "node2") as disk:
@@ -136,6 +141,7 @@ def test_the_application_outlives_farmd_and_loses_its_clients_also_when_the_disk
     assert "events are kept in memory only: the state folder cannot be written" in answer.warnings
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_one_is_added_node_by_node_while_the_farm_serves(make_farm: MakeFarm) -> None:
     """Its check asks the VIP, which answers on its port only when all nodes have it."""
     farm = make_farm(clients=1)
@@ -153,6 +159,7 @@ def test_one_is_added_node_by_node_while_the_farm_serves(make_farm: MakeFarm) ->
     assert "restarts" not in log_of(farm, "node1", 0)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_one_that_does_not_start_stops_for_good_and_says_why(make_farm: MakeFarm) -> None:
     web = LabModule(make_farm(nodes=2, clients=1), "max_loop = 2\n")
     (web.run_dir("node2") / "broken").touch()

@@ -54,6 +54,7 @@ def farm(make_farm: MakeFarm) -> Farm:
     for name in NODES:
         node = farm.lab.plan.host(name)
         netns.start_detached(node.namespace, [sys.executable, "-c", ECHO], log=farm.lab.plan.home(node) / "echo")
+        farm.wait("it listens", lambda name=name: ":9080" in farm.lab.exec(name, ["ss", "-ltn"]).stdout)
         netns.nft(node.namespace, REDIRECT)
     return farm
 
@@ -118,6 +119,7 @@ def drain(farm: Farm, node: str) -> None:
     farm.wait(f"{node} is drained", lambda: farm.buckets("node2")[node] == 0)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_connections_are_counted_while_no_client_moves(farm: Farm) -> None:
     with connect(farm, clients_of(farm, "node1")[0]) as connection:
         assert answers(connection)
@@ -127,6 +129,7 @@ def test_connections_are_counted_while_no_client_moves(farm: Farm) -> None:
     farm.wait("it has ended", lambda: farm.connections("node2")["node1"] == 0, seconds=30)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_the_health_url_counts_a_port_that_only_nat_serves(make_farm: MakeFarm) -> None:
     farm = make_farm()
     more = f'[[rule]]\nname = "nat"\nvip = "{VIP}"\nprotocol = "tcp"\nport = 8081\n'
@@ -159,6 +162,7 @@ def test_a_drain_keeps_and_counts_connections_to_a_container(containers: Farm) -
         assert answers(connection)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_the_new_owner_does_not_count_connections_that_have_ended(farm: Farm) -> None:
     """If it were lost, the story would say that their clients had to connect again."""
     old, *others = clients_of(farm, "node1")
@@ -171,9 +175,10 @@ def test_the_new_owner_does_not_count_connections_that_have_ended(farm: Farm) ->
             for port, other in enumerate(others, PORT + 1):
                 with connect(farm, other, port) as short:
                     assert answers(short)
-        farm.wait("one is left", lambda: farm.connections("node2") == {"node1": 1, "node2": 0, "node3": 0}, seconds=15)
+        farm.wait("one is left", lambda: farm.connections("node2") == {"node1": 1, "node2": 0, "node3": 0})
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:
     with connect(farm, clients_of(farm, "node1")[0]) as connection:
         assert answers(connection)
@@ -187,6 +192,8 @@ def test_connections_stay_while_farmd_is_down(farm: Farm) -> None:
     [('"client-ip"', '"client-ip-port"'), ('[[member]]\nname = "node1"', '[[member]]\nweight = 10\nname = "node1"')],
     ids=["affinity", "weight"],
 )
+@pytest.mark.rotates(2, group="variants")
+@pytest.mark.real_time
 def test_connections_do_not_wait_for_the_farmd_that_starts_after_a_change(farm: Farm, old: str, new: str) -> None:
     def change() -> None:
         before = farm.status("node1")["config_hash"]
@@ -208,6 +215,7 @@ def test_connections_do_not_wait_for_the_farmd_that_starts_after_a_change(farm: 
     assert longest_s < change_s / 3, "farmd's start takes most of the time of a change"
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_who_lost_its_power_may_connect_again_from_the_same_port(farm: Farm) -> None:
     """The node that had the first connection still tracks it, and must not meddle with the second."""
     address, namespace = clients_of(farm, "node1")[0], farm.lab.plan.host("client1").namespace
@@ -218,13 +226,14 @@ def test_who_lost_its_power_may_connect_again_from_the_same_port(farm: Farm) -> 
     first.close()
     netns.nft(namespace, "delete table ip cut")
     drain(farm, "node1")
-    farm.wait("it is counted", lambda: farm.connections("node2")["node1"] == 1, seconds=10)
+    farm.wait("it is counted", lambda: farm.connections("node2")["node1"] == 1)
     with connect(farm, address) as second:
         assert answers(second)
-        farm.wait("the first one is over", lambda: farm.connections("node2")["node1"] == 0, seconds=10)
+        farm.wait("the first one is over", lambda: farm.connections("node2")["node1"] == 0)
         assert answers(second)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_forged_syn_ends_no_connection(farm: Farm) -> None:
     address, *others = clients_of(farm, "node1")
 
@@ -247,6 +256,7 @@ def test_a_forged_syn_ends_no_connection(farm: Farm) -> None:
         assert farm.connections("node2")["node1"] == 1
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_node_that_was_given_up_does_not_meddle_with_its_former_clients(farm: Farm) -> None:
     """They begin anew with other nodes, from the same ports, and then their buckets come back."""
     addresses = clients_of(farm, "node1")

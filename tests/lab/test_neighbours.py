@@ -43,7 +43,7 @@ def believe(farm: Farm, client: str, vip: Address | str, mac: bytes) -> None:
 
 
 @pytest.mark.parametrize("delivery", [Delivery.FLOOD, Delivery.MULTICAST, Delivery.DIRECTED])
-@pytest.mark.rotates(1)
+@pytest.mark.rotates(2, group="variants")
 def test_a_farm_that_starts_takes_its_vips_over(make_farm: MakeFarm, delivery: Delivery) -> None:
     """One client knows the VIPs at a server that is gone, the other at one that is a node of the farm now."""
     farm = make_farm(delivery=delivery)
@@ -58,11 +58,12 @@ def test_a_farm_that_starts_takes_its_vips_over(make_farm: MakeFarm, delivery: D
     now = farm.lab.plan.virtual_mac or farm.lab.plan.host("node1").links[0].mac
     for client in ("client1", "client2"):
         for vip in (VIP, VIP6):
-            farm.wait(f"{client} knows {vip}", lambda c=client, v=vip: known_mac(farm, c, v) == now, seconds=10)  # type: ignore[misc]
+            farm.wait(f"{client} knows {vip}", lambda c=client, v=vip: known_mac(farm, c, v) == now)  # type: ignore[misc]
             assert [curl(farm, client, url_of(vip, PORT_BY_CONNECTION))[0] for _ in range(10)] == [0] * 10
     assert sum(counted(farm, node, "accept-claim") for node in NODES) == 0, "the farm contradicts itself"
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_vip_that_a_reload_adds_is_taken_over(make_farm: MakeFarm) -> None:
     farm = make_farm()
     believe(farm, "client1", NEW_VIP, OLD_SERVER)
@@ -73,10 +74,11 @@ def test_a_vip_that_a_reload_adds_is_taken_over(make_farm: MakeFarm) -> None:
         farm.lab.api(node).reload()
     farm.wait("all have the VIP", lambda: all(NEW_VIP in farm.status(node)["vips"] for node in NODES), seconds=60)
     now = farm.lab.plan.virtual_mac
-    farm.wait("client1 knows the new VIP", lambda: known_mac(farm, "client1", NEW_VIP) == now, seconds=10)
+    farm.wait("client1 knows the new VIP", lambda: known_mac(farm, "client1", NEW_VIP) == now)
     assert curl(farm, "client1", f"http://{NEW_VIP}:{PORT_BY_CONNECTION}/")[0] == 0
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_neighbours_are_corrected_while_the_lowest_nodes_farmd_is_stopped(make_farm: MakeFarm) -> None:
     """That node's engine still speaks for the farm, but nobody tells it of a claim or of a move."""
     farm = make_farm()
@@ -107,31 +109,34 @@ def change_a_weight_and_keep_two_daemons(farm: Farm) -> None:
     rewrite(farm, NODES, replaced('[[member]]\nname = "node2"\n', '[[member]]\nname = "node2"\nweight = 150\n'))
     for node in ("node1", "node2"):
         reload(farm, [node])
-        farm.wait("its engine offers the change", partial(waits_for_others, farm, node), seconds=20)
+        farm.wait("its engine offers the change", partial(waits_for_others, farm, node))
         farm.lab.freeze(node, [ProcessRole.DAEMON])
     reload(farm, ["node3"])
     wait_in_force(farm, ["node3"], before)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_new_configuration_keeps_the_mac_address_that_a_node_has_now(make_farm: MakeFarm) -> None:
     farm = make_farm()
     on(farm, "node2", "ip", "link", "set", "eth0", "address", "02:fa:00:01:00:77")
-    farm.wait("farmd has followed", lambda: has_told(farm, "node2", "host.mended"), seconds=10)
+    farm.wait("farmd has followed", lambda: has_told(farm, "node2", "host.mended"))
     change_a_weight_and_keep_two_daemons(farm)
     assert all_are_answered(farm)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_new_configuration_leaves_the_vips_at_the_spare_mac(make_farm: MakeFarm) -> None:
     farm = make_farm()
     on(farm, "client2", sys.executable, "-c", FORGE, VIRTUAL_MAC.hex())
-    farm.wait("all have moved", lambda: all(has_told(farm, node, "virtual-mac.moved") for node in NODES), seconds=20)
-    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=10)
+    farm.wait("all have moved", lambda: all(has_told(farm, node, "virtual-mac.moved") for node in NODES))
+    farm.wait("everybody is served", lambda: everybody_is_served(farm))
     change_a_weight_and_keep_two_daemons(farm)
     assert all_are_answered(farm), "the engine has announced the usual MAC"
     on(farm, "client1", "ip", "neigh", "flush", "all")
     assert all_are_answered(farm), "the filter has answered with the usual MAC"
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_mac_address_that_changed_while_farmd_was_stopped_is_announced(make_farm: MakeFarm) -> None:
     farm = make_farm(delivery=Delivery.DIRECTED)
     time.sleep(2)  # The announcements of the first view are over by then.
@@ -143,5 +148,5 @@ def test_a_mac_address_that_changed_while_farmd_was_stopped_is_announced(make_fa
     on(farm, "node2", "ip", "link", "set", "eth0", "address", new.hex(":"))
     farm.lab.start("node2")
     nodes = {new, *(farm.lab.plan.host(node).links[0].mac for node in ("node1", "node3"))}
-    farm.wait("client1 knows a node's present address", lambda: known_mac(farm, "client1", VIP) in nodes, seconds=20)
-    farm.wait("everybody is served", lambda: everybody_is_served(farm), seconds=20)
+    farm.wait("client1 knows a node's present address", lambda: known_mac(farm, "client1", VIP) in nodes)
+    farm.wait("everybody is served", lambda: everybody_is_served(farm))

@@ -24,6 +24,7 @@ def ctl(farm: Farm, *arguments: str) -> subprocess.CompletedProcess[str]:
 def test_a_node_passes_orders_on_to_another_one_and_to_all(module_farm: MakeFarm) -> None:
     farm = module_farm(console=True)
 
+    farm.wait("each farm-web answers", lambda: ctl(farm, "status", "--node", "all").returncode == 0)
     asked = ctl(farm, "--node", "node2", "--json", "status")
     assert asked.returncode == 0, asked.stderr
     assert json.loads(asked.stdout)["node"] == "node2"

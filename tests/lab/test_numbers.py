@@ -12,6 +12,7 @@ from tests.lab.conftest import MakeFarm
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 
+@pytest.mark.rotates(1, group="mistakes")
 def test_a_node_with_another_nodes_number_is_named_and_harms_nobody(make_farm: MakeFarm) -> None:
     farm = make_farm()
     path = farm.lab.plan.home(farm.lab.plan.host("node3")) / "farm.toml"
@@ -35,6 +36,7 @@ def test_a_node_with_another_nodes_number_is_named_and_harms_nobody(make_farm: M
     assert farm.serves("node2")
 
 
+@pytest.mark.rotates(1, group="mistakes")
 def test_a_new_server_whose_farm_toml_names_only_itself_does_not_serve_beside_the_farm(make_farm: MakeFarm) -> None:
     """Its template knew only the hosts that it was run for."""
     farm = make_farm()

@@ -43,7 +43,7 @@ PASSIVE = "import socket, sys; port = socket.create_server(('', 30007)); port.ac
 
 @pytest.fixture(scope="module")
 def farm(module_farm: MakeFarm) -> Iterator[Farm]:
-    made = module_farm(nodes=2, clients=1, profile=Profile.AVAILABLE)
+    made = module_farm(nodes=2, clients=1, client_addresses=20, profile=Profile.AVAILABLE)
     rules = "".join(
         f'[[rule]]\nname = "{name}"\nvip = "{VIP}"\nprotocol = "{protocol}"\nport = {port}\naffinity = "client-ip"\n'
         for name, (protocol, port) in RULES.items()
@@ -104,7 +104,7 @@ def firewall(farm: Farm, nodes: list[str], rule: str, hook: str = "filter hook i
 
 def wait_given_away(farm: Farm, node: str, code: str) -> None:
     farm.wait(f"{node} has no clients", lambda: farm.buckets(node)[node] == 0)
-    farm.wait(f"it says {code}", lambda: code in codes(farm, node), seconds=5)
+    farm.wait(f"it says {code}", lambda: code in codes(farm, node))
     assert answering(farm) == set(NODES) - {node}
 
 
@@ -122,11 +122,13 @@ def test_a_node_behind_a_firewall_gives_its_clients_away(farm: Farm, node: str, 
         wait_given_away(farm, node, "port-closed")
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_nat_that_leads_to_a_dead_service_is_noticed_though_a_proxy_holds_the_port(farm: Farm) -> None:
     with firewall(farm, ["node2"], "tcp dport 80 redirect to 8099", "nat hook prerouting priority -100"):
         wait_given_away(farm, "node2", "port-closed")
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_a_node_whose_router_is_gone_gives_its_clients_away(farm: Farm) -> None:
     farm.lab.cut("node2", "gateway")
     try:
@@ -135,6 +137,7 @@ def test_a_node_whose_router_is_gone_gives_its_clients_away(farm: Farm) -> None:
         farm.lab.heal()
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_no_client_moves_if_all_name_servers_answer_from_the_wrong_address(farm: Farm) -> None:
     before = farm.status("node1")["view"]["ballot"]
     marks = [file_of(farm, node, "wrong") for node in NODES]
@@ -153,6 +156,7 @@ def test_no_client_moves_if_all_name_servers_answer_from_the_wrong_address(farm:
     assert farm.status("node1")["view"]["ballot"] == before
 
 
+@pytest.mark.rotates(2, group="faults")
 def test_ports_that_are_opened_on_demand_move_nobody(farm: Farm) -> None:
     before = farm.status("node1")["view"]["ballot"]
     client = next(one.ip for one in farm.lab.plan.host("client1").addresses if one.version == 4)
@@ -166,7 +170,7 @@ def test_ports_that_are_opened_on_demand_move_nobody(farm: Farm) -> None:
 
 
 @pytest.mark.parametrize("closed", [NODES, ["node2"]])
-@pytest.mark.rotates(1)
+@pytest.mark.rotates(2, group="faults")
 def test_two_nodes_stay_one_cluster_behind_a_closed_heartbeat_port(farm: Farm, closed: list[str]) -> None:
     def warned() -> list[str]:
         problems = {node: farm.status(node)["problems"] for node in NODES}

@@ -75,7 +75,8 @@ async def live(vip, stop, ready):
                 writer.write_eof()
                 seen["nodes"].append((await asyncio.wait_for(reader.read(), 10)).decode())
                 seen["longest_ms"] = max(seen["longest_ms"], round((time.monotonic() - began) * 1000))
-                ready.release()
+                if len(seen["nodes"]) == 1:
+                    ready.release()
                 await asyncio.sleep(0.2)
     except Exception as error:
         seen["error"] = repr(error)
@@ -108,7 +109,7 @@ async def greet():
     settings = QuicConfiguration(is_client=True, alpn_protocols=["who"], verify_mode=ssl.CERT_NONE)
     settings.initial_rtt = 0.333  # As RFC 9002 says: else a busy server is asked twice.
     try:
-        async with asyncio.timeout(8):
+        async with asyncio.timeout(30):
             async with connect(sys.argv[1], 443, configuration=settings, create_protocol=Far) as session:
                 await session.ping()
     except Exception as error:
@@ -158,6 +159,7 @@ def servers(farm: Farm, folder: Path) -> Iterator[None]:
     with ExitStack() as stack:
         for node in NODES:
             stack.enter_context(running(farm, node, SERVER, node, certificate, key, str(VIP), str(VIP6)))
+        farm.wait_serving(NODES, seconds=60)  # A node whose server came last may have given its clients away.
         yield
 
 
@@ -199,25 +201,26 @@ def ask(farm: Farm, count: int) -> Counter[str]:
     return netns.in_namespace(farm.lab.plan.host("client1").namespace, lambda: Counter(one() for _ in range(count)))
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_a_udp_server_that_dies_keeps_no_clients(make_farm: MakeFarm) -> None:
     farm = make_farm()
     rule = f'\n[[rule]]\nname = "h3-6"\nvip = "{VIP}"\nprotocol = "udp"\nport = 53\naffinity = "client-ip-port"\n'
     add_rules(farm, rule)
     with ExitStack() as stack:
         processes = {node: stack.enter_context(running(farm, node, UDP_SERVER, node, str(VIP))) for node in NODES}
-        assert set(ask(farm, 60)) == set(NODES)
+        farm.wait("all answer", lambda: set(ask(farm, 60)) == set(NODES))
         processes["node2"].kill()
         processes["node2"].wait()
         first = ask(farm, 20)
         farm.wait("node2's clients are given away", lambda: farm.buckets("node1")["node2"] == 0)
         then = ask(farm, 60)
-        told = [problem["text"] for problem in farm.status("node1")["problems"]]
+        why = "node2 cannot serve new clients of group default"
+        farm.wait("node1 says so", lambda: any(one["text"].startswith(why) for one in farm.status("node1")["problems"]))
         stack.enter_context(running(farm, "node2", UDP_SERVER, "node2", str(VIP)))
         farm.wait_serving(NODES)
     assert first["refused"] <= 5  # Only within the jiffy in which the filter has last seen the server.
     assert first["silence"] <= 3
     assert set(then) == {"node1", "node3"}
-    assert [text for text in told if text.startswith("node2 cannot serve new clients of group default")]
 
 
 def end(process: subprocess.Popen[str]) -> list[Any]:
@@ -227,6 +230,7 @@ def end(process: subprocess.Popen[str]) -> list[Any]:
     return found
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_a_handshake_ends_where_it_began(make_farm: MakeFarm, tmp_path: Path) -> None:
     """Clients are far away, so there are always ten that have had one answer and wait for the next."""
     farm = make_farm()

@@ -76,6 +76,7 @@ def test_nobody_notices_a_reload_of(farm: Farm, what: str) -> None:
         reload(farm, NODES)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_nobody_notices_a_new_port_that_one_firewall_blocks_for_a_while(farm: Farm) -> None:
     def misses(node: str, silent: str) -> bool:
         return any(f"from {silent} on UDP port 4900" in one["text"] for one in farm.status(node)["problems"])
@@ -89,9 +90,10 @@ def test_nobody_notices_a_new_port_that_one_firewall_blocks_for_a_while(farm: Fa
         assert farm.lab.exec("node3", ["nft", "delete table inet closed"]).returncode == 0
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_node_that_has_all_answers_on_a_new_port_names_those_that_wait(farm: Farm) -> None:
     def steps() -> str:
-        """Earlier tests have left rules without a service. The advice for those names `apply`, too."""
+        """Earlier tests may have left rules without a service. The advice for those names `apply`, too."""
         problems = farm.status("node1")["problems"]
         return " ".join(one["next_step"] for one in problems if "is not in force" in one["text"])
 
@@ -106,6 +108,7 @@ def test_a_node_that_has_all_answers_on_a_new_port_names_those_that_wait(farm: F
         assert farm.lab.exec("node3", ["nft", "delete table inet closed"]).returncode == 0
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_nobody_notices_another_delivery(farm: Farm) -> None:
     """Neighbours know the virtual MAC, then one node, then the virtual MAC again, or still that node."""
     nodes = {farm.lab.plan.host(node).links[0].mac for node in NODES}
@@ -126,6 +129,7 @@ def test_nobody_notices_another_delivery(farm: Farm) -> None:
     assert {curl(farm, "client1", url_of(VIP, PORT_BY_CONNECTION))[1] for _ in range(30)} == set(NODES)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_nobody_notices_that_a_server_gets_another_address(farm: Farm) -> None:
     assert farm.lab.exec("node2", ["ip", "address", "add", "10.77.0.62/24", "dev", "eth0"]).returncode == 0
     rewrite(farm, NODES, replaced('"10.77.0.12"', '"10.77.0.62"'))
@@ -137,6 +141,7 @@ def test_nobody_notices_that_a_server_gets_another_address(farm: Farm) -> None:
     farm.wait_serving(NODES)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_nobody_notices_another_hash_key_and_new_keys_on_one_server_after_the_other(farm: Farm) -> None:
     ring = KeyRing.parse(file_of(farm, "node1", "farm.key").read_text(), Path("farm.key"))
     new = replace(ring, hash_key=bytes(range(16)), keys={**ring.keys, 2: bytes(range(32))})
@@ -151,6 +156,7 @@ def test_nobody_notices_another_hash_key_and_new_keys_on_one_server_after_the_ot
     farm.wait_serving(NODES)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_nobody_notices_another_profile_of_a_farm_of_two(make_farm: MakeFarm) -> None:
     pair, nodes = make_farm(nodes=2), NODES[:2]
     said = {"exclusive": 'profile = "exclusive"', "available": f'profile = "available"\ngateway = "{GATEWAY}"'}

@@ -46,14 +46,14 @@ def follow(farm: Farm, module: str, node: str, vips: tuple[object, object], port
     farm.wait(
         f"all reach {node}",
         lambda: {curl(farm, host, url, "-m", "1")[1] for host in ("client1", *nodes) for url in urls} == {node},
-        seconds=15,
     )
 
 
 def wait_well(farm: Farm) -> None:
-    farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES), seconds=15)
+    farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES))
 
 
+@pytest.mark.rotates(1, group="modules")
 def test_a_floating_vip_is_served_where_the_provider_routes_it(make_farm: MakeFarm) -> None:
     farm = make_farm(routing=Routing.HOSTS, delivery=Delivery.EXTERNAL, clients=1)
     vips = (FLOATING, FLOATING6)
@@ -82,6 +82,7 @@ def test_a_floating_vip_is_served_where_the_provider_routes_it(make_farm: MakeFa
         assert farm.lab.foreign_frames() == {}
 
 
+@pytest.mark.rotates(1, group="modules")
 def test_a_job_moves_between_subnets_and_the_cluster_stays_external(make_farm: MakeFarm) -> None:
     farm = make_farm(routing=Routing.SUBNETS, delivery=Delivery.EXTERNAL, balancer=False, clients=1)
     web = LabModule(farm, f'mode = "light"\n[[vip]]\naddress = "{VIP6}"\n', add=False)

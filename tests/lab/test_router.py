@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 URLS = (f"http://{VIP}/", f"http://[{VIP6}]/")
 
 
+@pytest.mark.rotates(1, group="routings")
 def test_the_router_sends_vips_to_one_node_cuts_and_drops_foreign_macs(make_farm: MakeFarm) -> None:
     farm = make_farm(routing=Routing.HOSTS, delivery=Delivery.EXTERNAL, balancer=False, clients=1)
     lab = farm.lab
@@ -45,6 +46,7 @@ def test_the_router_sends_vips_to_one_node_cuts_and_drops_foreign_macs(make_farm
         assert lab.foreign_frames().keys() == {"client1"}
 
 
+@pytest.mark.rotates(1, group="routings")
 def test_a_balancer_reaches_nodes_in_other_subnets(make_farm: MakeFarm) -> None:
     farm = make_farm(routing=Routing.SUBNETS, delivery=Delivery.EXTERNAL, clients=1, networks=2)
     with described_on_failure(farm):
@@ -53,5 +55,5 @@ def test_a_balancer_reaches_nodes_in_other_subnets(make_farm: MakeFarm) -> None:
                 f"all nodes answer at {url}",
                 lambda url=url: {curl(farm, "client1", f"{url[:-1]}:81/", "-m", "2")[1] for _ in NODES} == set(NODES),
             )
-        farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES), seconds=15)
+        farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in NODES))
         assert farm.lab.foreign_frames() == {}

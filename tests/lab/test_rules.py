@@ -154,7 +154,7 @@ def running(farm: Farm, node: str, argv: list[str]) -> Iterator[None]:
 def addresses(farm: Farm, version: int) -> list[tuple[str, str]]:
     """(client, one of its addresses)."""
     hosts = farm.lab.plan.client_hosts
-    return [(host.name, str(each.ip)) for host in hosts for each in host.addresses if each.version == version][::3]
+    return [(host.name, str(each.ip)) for host in hosts for each in host.addresses if each.version == version][::2]
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6], ids=["IPv4", "IPv6"])
@@ -181,7 +181,7 @@ def test_what_is_beside_the_range_is_not_served(farm: Farm, port: int) -> None:
 def test_each_datagram_goes_where_its_id_says(farm: Farm, size: int) -> None:
     """One client, one port: by any other affinity a single node would get them all. And nobody answers twice."""
     client, address = addresses(farm, 4)[0]
-    idents = list(range(1000 + size, 1024 + size))
+    idents = list(range(1000 + size, 1040 + size))
     command = [sys.executable, "-c", UDP_CLIENT, address, str(VIP), str(UDP_PORT), str(size), *map(str, idents)]
     done = farm.lab.exec(client, command, timeout=120)
     assert done.returncode == 0, done.stderr

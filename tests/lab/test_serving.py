@@ -109,7 +109,7 @@ def test_drain_and_return_reset_nothing(calm_farm: Farm) -> None:
     with traffic(calm_farm, connections=120) as running, streaming(calm_farm) as stream:
         before = running.tally()
         calm_farm.lab.api("node1").drain("node2")
-        calm_farm.wait("node2 is drained", lambda: calm_farm.buckets("node1")["node2"] == 0)
+        calm_farm.wait_serving(["node1", "node3"])
         drained = time.time_ns()
         time.sleep(1.5)
         assert running.answered_by(drained) == {"node1", "node3"}
@@ -122,10 +122,9 @@ def test_drain_and_return_reset_nothing(calm_farm: Farm) -> None:
         calm_farm.wait("the count is exact", lambda: calm_farm.connections("node1")["node2"] == kept)
         calm_farm.lab.api("node3").ready("node2")
         calm_farm.wait_serving(nodes)
-        time.sleep(1.5)
+        running.wait_requests(900)
         after = running.tally().since(before)
         assert after.whole, after
-        assert after.requests > 500
         assert stream.poll() is None
 
 

@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 NODES = ["node1", "node2", "node3"]
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_the_loss_of_the_second_network_is_noticed_by_nobody(make_farm: MakeFarm) -> None:
     farm = make_farm(networks=2)
     with traffic(farm) as running:
@@ -40,6 +41,7 @@ def test_the_loss_of_the_second_network_is_noticed_by_nobody(make_farm: MakeFarm
         assert since.whole, since
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_a_node_that_lost_its_service_network_hands_over(make_farm: MakeFarm) -> None:
     """Its heartbeats go on by the second network, but no client reaches it."""
     farm = make_farm(networks=2)
@@ -47,7 +49,7 @@ def test_a_node_that_lost_its_service_network_hands_over(make_farm: MakeFarm) ->
         before, fault = running.tally(), time.time_ns()
         farm.lab.link_down("node3")
         running.wait_recovered("node3", fault)
-        assert farm.lab.api("node1").status().data["members"][2]["state"] == "unfit"
+        farm.wait("it is unfit", lambda: state_of(farm, "node3") == "unfit")
         assert running.tally().since(before).lost_except("node3") == 0
         farm.lab.link_up("node3")
         farm.wait_serving(NODES, seconds=60)
@@ -68,6 +70,7 @@ def test_two_nodes_and_a_witness_survive_a_node(make_farm: MakeFarm) -> None:
         farm.wait_serving(["node1", "node2"], seconds=60)
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_two_nodes_and_a_witness_survive_the_witness(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=2, witness=True)
     with traffic(farm) as running:
@@ -81,6 +84,7 @@ def test_two_nodes_and_a_witness_survive_the_witness(make_farm: MakeFarm) -> Non
         farm.wait("the witness is back", lambda: state_of(farm, "witness") == "up", seconds=60)
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_a_node_that_becomes_a_witness_gives_up_its_vips_and_its_filter(make_farm: MakeFarm) -> None:
     farm = make_farm(console=True)
     namespace = farm.lab.plan.host("node3").namespace
@@ -105,7 +109,7 @@ def test_a_node_that_becomes_a_witness_gives_up_its_vips_and_its_filter(make_far
 
 def test_an_available_farm_of_two_survives_its_peer(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=2, profile=Profile.AVAILABLE)
-    assert farm.status("node1")["exclusive"]
+    farm.wait("both prove that they are one farm", lambda: farm.status("node1")["exclusive"])
     with traffic(farm) as running:
         fault = time.time_ns()
         had = clients_there(farm, "node1")
@@ -130,6 +134,7 @@ def test_an_available_farm_of_two_survives_its_peer(make_farm: MakeFarm) -> None
     )
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_an_available_node_that_lost_its_gateway_stays_dark(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=2, profile=Profile.AVAILABLE)
     with traffic(farm) as running:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ import pytest
 from farmd.client import Client
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
+from tests import forkserver
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -25,8 +25,7 @@ validate_command = 'test ! -e "$FARMD_PATH.refuses"'
 
 
 def farmctl(farm: Farm, node: str, *words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api(node).path), *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *words, timeout_s=300)
 
 
 def must(farm: Farm, node: str, *words: str) -> str:

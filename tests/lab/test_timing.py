@@ -22,7 +22,7 @@ from tests.lab.test_apply import NODES, PATIENCE_S, ctl
 from tests.lab.test_faults import part_pid
 from tests.lab.test_reload import nobody_notices
 
-pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.real_time]
+pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 OWN = "heartbeat_ms = 20\nlease_ms = 400"
 
@@ -38,6 +38,7 @@ def stop_farmd(farm: Farm, node: str) -> None:
     farm.wait("it has ended", lambda: all(one.part is not ProcessRole.DAEMON for one in netns.processes(namespace)))
 
 
+@pytest.mark.rotates(1, group="refusals")
 def test_a_new_timing_waits_for_a_server_whose_release_is_unknown(farm: Farm) -> None:
     before = file_of(farm, "node1").read_text()
     stop_farmd(farm, "node3")
@@ -49,6 +50,7 @@ def test_a_new_timing_waits_for_a_server_whose_release_is_unknown(farm: Farm) ->
     assert "timing-needs-all" in refused.stderr
 
 
+@pytest.mark.real_time
 def test_nobody_notices_a_faster_timing_nor_the_way_back(farm: Farm) -> None:
     """A virtual machine may pause for longer than `fastest` outlasts, so the simulator tries the change to that."""
     now = 'timing = "default"'
@@ -61,6 +63,7 @@ def test_nobody_notices_a_faster_timing_nor_the_way_back(farm: Farm) -> None:
         now = then
 
 
+@pytest.mark.real_time
 def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restarted(farm: Farm) -> None:
     def pause_ms() -> int:
         record = timing.ask(reader.load(file_of(farm, "node1")))["node2"]
@@ -78,6 +81,7 @@ def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restart
     assert said.code == "pause-outlasts-timing"
 
 
+@pytest.mark.real_time
 def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
     rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "fastest"'))
     applied = ctl(farm, "node1", "apply")
@@ -86,6 +90,7 @@ def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.rotates(1, group="refusals")
 def test_a_new_timing_is_refused_beside_the_previous_release(make_farm: MakeFarm, tmp_path: Path) -> None:
     with started_from(previous_release(tmp_path)):
         farm = make_farm(console=True)

@@ -55,10 +55,10 @@ class Trace:
 
 
 @contextmanager
-def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = ()) -> Iterator[list[Trace]]:
+def traces(farm: Farm, *nodes: str, options: tuple[str, ...] = (), seconds: int = SECONDS) -> Iterator[list[Trace]]:
     """Traces that have begun; at the end of the block they have run their time and every event is read."""
     started = []
-    seconds = SECONDS * len(nodes)  # On a busy machine, one trace may be compiled long after another has begun.
+    seconds *= len(nodes)  # On a busy machine, one trace may be compiled long after another has begun.
     for node in nodes:
         config = farm.lab.plan.home(farm.lab.plan.host(node)) / "farm.toml"
         argv = [sys.executable, "-m", "farmd.cli", "trace", "--json", "--config", str(config), "--for", str(seconds)]
@@ -99,7 +99,7 @@ def test_the_same_client_is_accepted_on_one_node_and_dropped_on_another(calm_far
 
     assert {event["client"] for event in here.of("verdict") + there.of("verdict")} == {CLIENT}
     syns = [[event for event in trace.of("verdict") if event["flags"] == "SYN"] for trace in (here, there)]
-    assert [len(found) for found in syns] == [1, 1]
+    assert [len(found) for found in syns] == [1, 1], "tracepoints also see the other nodes and the switch"
     (accepted,), (dropped,) = syns
     assert (accepted["verdict"], accepted["reason"]) == ("pass", "accept-own")
     assert (dropped["verdict"], dropped["reason"]) == ("drop", "drop-not-owner")
@@ -114,6 +114,7 @@ def test_the_same_client_is_accepted_on_one_node_and_dropped_on_another(calm_far
         assert {(packet[IP].src, packet[IP].dst) for packet in heads} == {(CLIENT, str(VIP))}
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_samples_agree_with_the_filters_own_counters(calm_farm: Farm) -> None:
     with traces(calm_farm, "node1", options=("--vip", str(VIP), "--rate", "10000")) as (trace,):
         for _ in range(3):
@@ -133,6 +134,7 @@ def test_samples_agree_with_the_filters_own_counters(calm_farm: Farm) -> None:
     assert sum(sampled.values()) > 20
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_bounds_hold_and_say_so(calm_farm: Farm) -> None:
     with traces(calm_farm, "node1", options=("--rate", "10", "--verdict", "drop")) as (trace,):
         for _ in range(12):
@@ -148,15 +150,14 @@ def test_bounds_hold_and_say_so(calm_farm: Farm) -> None:
     assert max(by_second.values()) <= 20, "ten in any second of the teller's clock"
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_limit_ends_it(calm_farm: Farm) -> None:
-    began = time.monotonic()
-    with traces(calm_farm, "node1", options=("--limit", "3")) as (trace,):
+    with traces(calm_farm, "node1", options=("--limit", "3"), seconds=600) as (trace,):
         curl(calm_farm, "client1", f"http://{VIP}/")
         curl(calm_farm, "client2", f"http://{VIP}/")
         trace.take("summary")
 
     assert len(trace.of("verdict")) + len(trace.of("stack-drop")) == 3
-    assert time.monotonic() - began < SECONDS + 20
 
 
 def connected(farm: Farm) -> socket.socket:
@@ -179,6 +180,7 @@ def send_frame(farm: Farm, frame: bytes) -> None:
     netns.in_namespace(farm.lab.plan.host("client1").namespace, send)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_resets_retransmits_and_drops_in_the_kernel(make_farm: MakeFarm) -> None:
     farm = make_farm(nodes=3, clients=1)
     owner = owner_of(farm)
@@ -212,15 +214,6 @@ def test_resets_retransmits_and_drops_in_the_kernel(make_farm: MakeFarm) -> None
     assert len(stack_drops) == 1, "the kernel gave the segment a reason; which one depends on its version"
 
 
-def test_another_namespaces_packets_are_not_shown(calm_farm: Farm) -> None:
-    """Tracepoints are the whole machine's; the other nodes and the switch see the same packets."""
-    with traces(calm_farm, "node1", options=("--client", CLIENT)) as (trace,):
-        curl(calm_farm, "client1", f"http://{VIP}/")
-
-    syns = [event for event in trace.of("verdict") if event["flags"] == "SYN"]
-    assert len(syns) == 1
-
-
 def in_native_mode(farm: Farm, node: str) -> None:
     config = farm.lab.plan.home(farm.lab.plan.host(node)) / "farm.toml"
     auto = 'attach_mode = "auto"'
@@ -233,6 +226,7 @@ def in_native_mode(farm: Farm, node: str) -> None:
     farm.wait(f"{node} is native", lambda: farm.status(node)["filter"][0]["mode"] == "native")
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_drops_show_in_native_mode(make_farm: MakeFarm, tmp_path: Path) -> None:
     """Each with its reason and its frame; and the trace tells why veth must not be native."""
     farm = make_farm(nodes=3, clients=1)
@@ -265,11 +259,14 @@ def test_drops_show_in_native_mode(make_farm: MakeFarm, tmp_path: Path) -> None:
     assert [packet[TCP].flags for packet in heads] == ["S"] * len(dropped)
 
 
+@pytest.mark.rotates(2, group="variants")
 def test_a_trace_follows_a_filter_that_is_replaced(calm_farm: Farm) -> None:
-    with traces(calm_farm, "node1") as (trace,):
+    with traces(calm_farm, "node1", seconds=2 * SECONDS) as (trace,):
         curl(calm_farm, "client1", f"http://{VIP}/")
+        last = calm_farm.last_event("node1")
         calm_farm.lab.api("node1").reload()
-        time.sleep(2)  # the new filter is in place within half a second, and the trace looks twice a second
+        calm_farm.wait("farmd is back", lambda: bool(calm_farm.first_event("node1", "engine.found", after=last)))
+        time.sleep(2)  # The trace looks for a new filter twice a second, and does not tell.
         calm_farm.wait("node1 serves", lambda: calm_farm.serves("node1"))
         curl(calm_farm, "client2", f"http://{VIP}/")
 

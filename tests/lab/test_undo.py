@@ -52,7 +52,7 @@ def problems(farm: Farm, node: str) -> str:
 
 
 @pytest.mark.parametrize(("count", "fault"), [(3, full_disk), (2, dead_farmd)])
-@pytest.mark.rotates(1)
+@pytest.mark.rotates(1, group="faults")
 def test_the_undo_goes_on_without_a_node_that_cannot_follow(
     make_farm: MakeFarm, count: int, fault: Callable[[Farm], AbstractContextManager[None]]
 ) -> None:
@@ -68,7 +68,8 @@ def test_the_undo_goes_on_without_a_node_that_cannot_follow(
             farm.wait("it is undone", lambda: not any(8002 in ports(farm, node) for node in others), seconds=_UNDONE_S)
             farm.wait_serving(others, seconds=PATIENCE_S)
             assert farm.buckets("node2")[LATE] == 0
-            assert f"{LATE} lacks the configuration that is in force" in problems(farm, "node2")
+            lacks = f"{LATE} lacks the configuration that is in force"
+            farm.wait("node2 says why", lambda: lacks in problems(farm, "node2"))
             if fault is full_disk:
                 said = problems(farm, LATE)
                 assert "has a different configuration than the one in force" in said
@@ -78,6 +79,7 @@ def test_the_undo_goes_on_without_a_node_that_cannot_follow(
         farm.wait_serving(nodes, seconds=PATIENCE_S)
 
 
+@pytest.mark.rotates(1, group="faults")
 def test_a_late_node_stays_while_no_other_could_serve_and_the_others_say_that_the_undo_is_stuck(
     make_farm: MakeFarm,
 ) -> None:

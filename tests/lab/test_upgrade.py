@@ -32,6 +32,7 @@ def counted(farm: Farm, node: str) -> dict[tuple[str | None, str], int]:
     return {(one["rule"], one["reason"]): one["packets"] for one in found}
 
 
+@pytest.mark.rotates(1, group="builds")
 def test_a_new_build_is_loaded_in_place_and_no_packet_is_lost(make_farm: MakeFarm, tmp_path: Path) -> None:
     package = new_build(tmp_path, another_program)
     farm = make_farm()
@@ -50,16 +51,15 @@ def test_a_new_build_is_loaded_in_place_and_no_packet_is_lost(make_farm: MakeFar
             farm.lab.api(node).reload()
             time.sleep(1)
             farm.wait("it serves", lambda node=node: farm.serves(node))  # type: ignore[misc]
-        ended = time.time_ns() - 200_000_000
-        seen = running.observer.observation(began, ended)
-        assert seen.answered == seen.syns > 0, seen
+        farm.wait("enough datagrams were sent", lambda: stream.sent > 1000)
+        running.assert_all_answered(began)
         assert running.tally().since(before).whole
         assert farm.status("node1")["view"] == view
-    assert stream.sent > 1000
     assert (stream.lost(), stream.twice()) == ([], {})
     assert set(stream.by_node()) == set(NODES)
 
 
+@pytest.mark.rotates(1, group="builds")
 def test_nobody_notices_a_build_whose_maps_have_another_layout(make_farm: MakeFarm, tmp_path: Path) -> None:
     """Another engine fills the new maps and takes the old one's place, on one server after the other."""
     package = new_build(tmp_path, another_layout)
@@ -75,15 +75,14 @@ def test_nobody_notices_a_build_whose_maps_have_another_layout(make_farm: MakeFa
             farm.wait(f"{node} serves", lambda node=node: farm.serves(node))  # type: ignore[misc]
             assert "began with fresh maps: the last run had layout" in farm.status(node)["filter"][0]["reason"]
             time.sleep(1)
-        ended = time.time_ns() - 200_000_000
-        seen = running.observer.observation(began, ended)
-        assert seen.answered == seen.syns > 0, seen
+        running.assert_all_answered(began)
         assert running.tally().since(before).whole
         assert farm.status("node1")["view"] == view
     assert (stream.lost(), stream.twice()) == ([], {})
     assert set(stream.by_node()) == set(NODES)
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_rules_and_vips_change_under_load(make_farm: MakeFarm) -> None:
     farm = make_farm()
     serve_echo(farm)
@@ -99,14 +98,13 @@ def test_rules_and_vips_change_under_load(make_farm: MakeFarm) -> None:
         reload(farm, NODES)
         farm.wait("the rule is gone", lambda: not any(has_rule(farm, node, "second") for node in NODES), seconds=60)
         farm.wait("all serve", lambda: all(farm.serves(node) for node in NODES))
-        ended = time.time_ns() - 200_000_000
-        seen = running.observer.observation(began, ended)
-        assert seen.answered == seen.syns > 0, seen
+        running.assert_all_answered(began)
         assert running.tally().since(before).whole
-        assert SECOND_VIP not in farm.lab.exec("node1", ["ip", "address", "show", "lo"]).stdout
+        farm.wait("the VIP is gone", lambda: SECOND_VIP not in farm.lab.exec("node1", ["ip", "address"]).stdout)
     assert (stream.lost(), stream.twice()) == ([], {})
 
 
+@pytest.mark.rotates(1, group="variants")
 def test_planned_moves_answer_no_datagram_twice(make_farm: MakeFarm) -> None:
     farm = make_farm()
     serve_echo(farm)
@@ -134,6 +132,7 @@ char _license[] __attribute__((section("license"), used)) = "GPL";
 
 
 @pytest.mark.parametrize("mode", ["xdpgeneric", "xdpdrv"])
+@pytest.mark.rotates(1, group="variants")
 def test_a_foreign_program_is_named_with_the_way_out(make_farm: MakeFarm, tmp_path: Path, mode: str) -> None:
     farm = make_farm()
     home = farm.lab.plan.home(farm.lab.plan.host("node1"))

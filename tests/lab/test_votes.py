@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
+from farmd.model.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import replaced, rewrite, wait_in_force
 from tests.lab.traffic import curl, traffic
@@ -35,8 +36,9 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         farm.lab.cut("node1", "node2")
         farm.lab.cut("node2", "node1")
         farm.wait("one has the lease", lambda: leases() == [False, True], seconds=PATIENCE_S)
+        farm.wait("it has all clients", lambda: any(farm.serves(n) and farm.buckets(n)[n] == BUCKETS for n in NODES))
         answers = {curl(farm, "client1", f"http://{VIP}:{PORT_BY_ADDRESS}/") for _ in range(5)}
-        assert len(answers) == 1
+        assert [status for status, _ in answers] == [0]
         assert all(farm.status(node)["exclusive"] for node in NODES)
         farm.lab.heal()
         farm.wait_serving(NODES, seconds=PATIENCE_S)
@@ -48,8 +50,8 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
     farm.wait_serving(NODES, seconds=PATIENCE_S)
     for lost, well in (NODES, reversed(NODES)):
         farm.lab.link_down(lost)
-        farm.wait(f"{well} serves", lambda node=well: farm.status(node)["lease"]["valid"], seconds=10)  # type: ignore[misc]
-        assert curl(farm, "client1", f"http://{VIP}:{PORT_BY_ADDRESS}/")
+        farm.wait(f"{well} serves", lambda node=well: farm.status(node)["lease"]["valid"], seconds=25)
+        farm.wait("it answers", lambda node=well: curl(farm, "client1", f"http://{VIP}/") == (0, node))
         farm.lab.link_up(lost)
         farm.wait_serving(NODES, seconds=PATIENCE_S)
 

@@ -35,6 +35,23 @@ class Traffic:
     def answered_by(self, since_ns: int) -> set[str]:
         return set(self.observer.observation(since_ns).by_node)
 
+    def assert_all_answered(self, since_ns: int) -> set[str]:
+        """Each SYN from then until now gets an answer, which the observer may read late. Returns who gave them."""
+        until_ns = time.time_ns()
+        deadline_s = time.monotonic() + PATIENCE_S
+        while True:
+            has_caught_up = bool(self.observer.asked(until_ns))
+            seen = self.observer.observation(since_ns, until_ns)
+            if has_caught_up and seen.answered == seen.syns > 0:
+                return set(seen.by_node)
+            assert time.monotonic() < deadline_s, seen
+            time.sleep(0.1)
+
+    def wait_requests(self, count: int) -> None:
+        """Wait until the connections have made so many more requests."""
+        before = self.tally()
+        self.farm.wait("the connections go on", lambda: self.tally().since(before).requests >= count)
+
     def wait_recovered(self, node: str, fault_ns: int) -> float:
         """Wait until every sampled client of `node` is served by another node again; milliseconds after the fault."""
 

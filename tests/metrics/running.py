@@ -92,6 +92,10 @@ class Prometheus:
         assert len(found) <= 1, found
         return float(found[0]["value"][1]) if found else None
 
+    def wait_value(self, expression: str, value: float) -> None:
+        """Wait until an expression has that value. A scrape may be old, or have timed out."""
+        wait(f"{expression} is {value}", lambda: self.value(expression) == value)
+
     def rules(self) -> list[dict[str, Any]]:
         """Every loaded rule with its health and, for alerts, its state."""
         return [rule for group in self._get("rules")["groups"] for rule in group["rules"]]

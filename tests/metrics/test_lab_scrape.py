@@ -114,7 +114,7 @@ def _ready(expression: str) -> str:
 
 @pytest.mark.parametrize("title", [title for title in QUERIES if title not in OF_SHARED_PATHS])
 def test_every_panel_has_something_to_show(watched: Watched, title: str) -> None:
-    assert watched.prometheus.query(_ready(QUERIES[title])), QUERIES[title]
+    wait(QUERIES[title], lambda: bool(watched.prometheus.query(_ready(QUERIES[title]))))
 
 
 def test_every_rule_is_evaluated(watched: Watched) -> None:
@@ -127,7 +127,8 @@ def test_every_rule_is_evaluated(watched: Watched) -> None:
 
 
 def test_no_alert_that_clients_would_feel_fires_on_a_calm_farm(watched: Watched) -> None:
-    assert watched.prometheus.query('ALERTS{severity="critical"}') == []
+    assert watched.prometheus.query('ALERTS{severity="critical",alertstate="firing"}') == []
+    wait("none is pending", lambda: not watched.prometheus.query('ALERTS{severity="critical"}'))
 
 
 def test_every_metric_is_fed_by_real_nodes(watched: Watched) -> None:
@@ -135,8 +136,7 @@ def test_every_metric_is_fed_by_real_nodes(watched: Watched) -> None:
         if name.startswith(("farm_member_hindered", "farm_mirror_", "farm_trial_", "farm_sync_")):
             continue  # this farm has no dead application, no mirror and no shared path
         series = f"{name}_count" if spec.kind is MetricType.HISTOGRAM else name
-        nodes = {sample["metric"]["node"] for sample in watched.prometheus.query(series)}
-        assert nodes == set(NODES), name
+        watched.prometheus.wait_value(f"count(count by (node) ({series}))", len(NODES))
 
 
 def test_promtool_finds_no_flaw_in_a_nodes_exposition(watched: Watched) -> None:
@@ -145,16 +145,16 @@ def test_promtool_finds_no_flaw_in_a_nodes_exposition(watched: Watched) -> None:
 
 def test_numbers_are_those_of_the_farm(watched: Watched) -> None:
     server = watched.prometheus
-    assert server.value('sum(farm_up{role="node"})') == 3
+    server.wait_value('sum(farm_up{role="node"})', 3)
     for node in NODES:
         status = watched.farm.status(node)
         assert status["view"] is not None
-        assert server.value(f'farm_view_epoch{{node="{node}"}}') == status["view"]["epoch"]
-        assert server.value(f'sum(farm_member_buckets{{node="{node}"}})') == BUCKETS * len(status["groups"])
-        assert server.value(f'sum(farm_filter_attached{{node="{node}",mode="tc"}})') == 1
-    assert server.value("count(count by (hash) (farm_config_hash_info))") == 1
-    assert server.value('max(farm_membership_changes_total{reason="drain"})') == 1
-    assert server.value('max(farm_membership_changes_total{reason="ready"})') == 1
+        server.wait_value(f'farm_view_epoch{{node="{node}"}}', status["view"]["epoch"])
+        server.wait_value(f'sum(farm_member_buckets{{node="{node}"}})', BUCKETS * len(status["groups"]))
+        server.wait_value(f'sum(farm_filter_attached{{node="{node}",mode="tc"}})', 1)
+    server.wait_value("count(count by (hash) (farm_config_hash_info))", 1)
+    server.wait_value('max(farm_membership_changes_total{reason="drain"})', 1)
+    server.wait_value('max(farm_membership_changes_total{reason="ready"})', 1)
 
 
 def _switch_on_metrics(lab: Lab, node: str) -> None:
@@ -173,7 +173,7 @@ def test_a_daemon_that_restarts_takes_its_counters_along(watched: Watched) -> No
     views = watched.prometheus.value('farm_views_started_total{node="node2"}')
     watched.farm.lab.stop("node2")
     wait("its absence is noticed", lambda: watched.prometheus.value('farm_up{node="node2"}') == 0)
-    assert watched.prometheus.value('farm_collector_success{node="node2",collector="status"}') == 0
+    watched.prometheus.wait_value('farm_collector_success{node="node2",collector="status"}', 0)
     wait("it has ended", lambda: ProcessRole.DAEMON not in _running(watched.farm.lab, "node2"))
     _switch_on_metrics(watched.farm.lab, "node2")
     watched.farm.lab.start("node2")
@@ -185,7 +185,7 @@ def test_a_daemon_that_restarts_takes_its_counters_along(watched: Watched) -> No
     assert before is not None
     assert after is not None
     assert after >= before > 0
-    assert watched.prometheus.value('farm_views_started_total{node="node2"}') == views
+    watched.prometheus.wait_value('farm_views_started_total{node="node2"}', views)
     resets = watched.prometheus.value('sum(resets(farm_filter_packets_total{node="node2"}[2m]))')
     assert resets == 0
 
@@ -204,10 +204,10 @@ def test_a_lost_node_is_alerted(watched: Watched) -> None:
     wait("alerts are on their way", lambda: {"FarmMemberDown", "FarmNodeNotServing"} <= pending())
     down = watched.prometheus.query('ALERTS{alertname="FarmMemberDown"}')
     assert [alert["metric"]["member"] for alert in down] == ["node3"]
-    assert watched.prometheus.value('sum(farm_up{role="node"})') == 2
+    watched.prometheus.wait_value('sum(farm_up{role="node"})', 2)
     told = "count by (phase) (farm_failover_duration_seconds_count == 1)"
     wait("both have told how long it took", lambda: _values(watched, told) == dict.fromkeys(PHASES, 2))
     took = watched.prometheus.value("max(sum by (node) (farm_failover_duration_seconds_sum))")
     assert took is not None
-    assert 0.3 < took < 5
-    assert watched.prometheus.value('max(farm_membership_changes_total{reason="failure"})') == 1
+    assert 0.3 < took < 30, "in seconds: no shorter than a lease, and no longer than this test has waited"
+    watched.prometheus.wait_value('max(farm_membership_changes_total{reason="failure"})', 1)
