@@ -109,6 +109,7 @@ def test_a_drain_waits_for_the_last_connection(balanced: Farm) -> None:
         for stream in streams:
             stream.terminate()
         balanced.wait("node2 is drained", lambda: state() == "drained")
+        balanced.lab.api("node1").ready("node2")
     finally:
         for stream in streams:
             stream.kill()
