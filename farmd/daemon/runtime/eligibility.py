@@ -10,6 +10,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.eligibility import MET, Condition, decide
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.answers import ConditionData
 from farmd.model.nodes import Role
 
 
@@ -64,8 +65,13 @@ class Eligibility(Controller):
 
     async def show(self) -> ControllerStatus:
         """Return all conditions. Whether a finding is also a problem is for its feature to say."""
-        data = [
-            {"group": group.name, "name": name, "state": one.state, "finding": one.finding and one.finding.as_problem()}
+        data: list[ConditionData] = [
+            {
+                "group": group.name,
+                "name": name,
+                "state": one.state,
+                "finding": one.finding.as_problem() if one.finding else None,
+            }
             for group in self._config.groups
             for name, one in self._conditions[group.index].items()
         ]
