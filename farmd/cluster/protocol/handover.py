@@ -30,16 +30,42 @@ from farmd.model.view import NO_CONFIG, Ballot, ConfigId, View
 
 Handover = NewType("Handover", dict[str, Any])
 
-_PLAIN = (
+_PLAIN = {
     # Voting (rules 4, 6, 7).
-    *("born_ns", "voting", "clear", "clear_at_ns", "top_counter"),
+    "born_ns": "born_ns",
+    "voting": "voting",
+    "clear": "clear",
+    "clear_at_ns": "clear_at_ns",
+    "top_counter": "top_counter",
     # The adopted view (rules 5, 6), and what the filter has (rule 3).
-    *("adopted_ns", "started", "started_ns", "failed_heard_ns", "tables_ns"),
-    *("written_deadline_ns", "opened", "lost", "holding", "fresh", "held_since_ns"),
+    "adopted_ns": "adopted_ns",
+    "started": "started",
+    "started_ns": "started_ns",
+    "failed_heard_ns": "failed_heard_ns",
+    "tables_ns": "tables_ns",
+    "written_deadline_ns": "written_deadline_ns",
+    "opened": "opened",
+    "lost": "lost",
+    "holding": "holding",
+    "fresh": "fresh",
+    "held_since_ns": "held_since_ns",
     # Serving without a majority.
-    *("alone", "gateway", "gateway_since_ns", "vote_until_ns", "wants_vote"),
-)
-_PLAIN_OF_PEER = ("heard_ns", "mutual_ns", "steady_ns", "supported_seq", "idle_ns", "gone_boot", "failed")
+    "alone": "alone",
+    "gateway": "gateway",
+    "gateway_since_ns": "gateway_since_ns",
+    "vote_until_ns": "vote_until_ns",
+    "wants_vote": "wants_vote",
+}
+"""Each key of the handover, and its attribute of `State`. Other releases know the keys: rename only attributes."""
+_PLAIN_OF_PEER = {
+    "heard_ns": "heard_ns",
+    "mutual_ns": "mutual_ns",
+    "steady_ns": "steady_ns",
+    "supported_seq": "supported_seq",
+    "idle_ns": "idle_ns",
+    "gone_boot": "gone_boot",
+    "failed": "failed",
+}
 
 Kind = TypeVar("Kind", bound=ClusterMessage)
 
@@ -50,7 +76,7 @@ def bequeath(state: State) -> Handover | None:
     if state.halted or state.leaving or state.writing is not None:
         return None
     state.halted = True
-    handover = {name: getattr(state, name) for name in _PLAIN}
+    handover = {key: getattr(state, name) for key, name in _PLAIN.items()}
     handover |= {
         "line": state.line,
         "promises": [[*key, until_ns, ballot] for key, (until_ns, ballot) in state.promises.given.items()],
@@ -69,7 +95,7 @@ def bequeath(state: State) -> Handover | None:
             [*key, count] for key, count in state.fitness.there.items() if key[1] is Unavailability.NOT_WELL
         ],
         "peers": {
-            node: {name: getattr(peer, name) for name in _PLAIN_OF_PEER}
+            node: {key: getattr(peer, name) for key, name in _PLAIN_OF_PEER.items()}
             | {
                 "last": _packed(peer.last and replace(peer.last, seq=peer.seq)),
                 "supported_ballot": peer.supported_ballot,
@@ -85,8 +111,8 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
 
     Raises LookupError, TypeError or ValueError if this release cannot read the handover.
     """
-    for name in _PLAIN:
-        setattr(state, name, handover[name])
+    for key, name in _PLAIN.items():
+        setattr(state, name, handover[key])
     state.promises.given = {
         (NodeId(node), BootId(line)): (until_ns, Ballot(*ballot))
         for node, line, until_ns, ballot in handover["promises"]
@@ -131,7 +157,7 @@ def _take_filter(state: State, handover: Handover) -> None:
 
 
 def _peer(node: NodeId, known: dict[str, Any]) -> Peer:
-    plain = {name: known[name] for name in _PLAIN_OF_PEER}
+    plain = {name: known[key] for key, name in _PLAIN_OF_PEER.items()}
     last = _unpacked(known["last"], Heartbeat)
     return Peer(node, last, last.seq if last else 0, supported_ballot=Ballot(*known["supported_ballot"]), **plain)
 

@@ -5,51 +5,66 @@ from __future__ import annotations
 
 import hashlib
 import json
-from dataclasses import replace
+from dataclasses import fields, is_dataclass, replace
+from enum import StrEnum
 from functools import cache
 from typing import TYPE_CHECKING, Any, get_type_hints
 
-from farmd.config.farm.values import FarmConfig
+from farmd.config.farm.values import Delivery, FarmConfig, Member, Profile, Timing
+from farmd.model.nodes import Role
 from farmd.model.placement import Placed
-from farmd.model.rules import Affinity
+from farmd.model.rules import Affinity, Group, Protocol, Rule
 from farmd.model.view import ConfigId
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
-AGREED = (
-    "farm",
-    "profile",
-    "timing",
-    "delivery",
-    "virtual_mac",
-    "gateway",
-    "port",
-    "members",
-    "voters",
-    "vips",
-    "groups",
-    "rules",
-    "weights",
-    "drop_without_rule",
-    "drain_deadline_s",
-    "outside_vips",
-    "third_vote",
-    "shared_paths",
-    "floating_vips",
-)
+AGREED = {
+    "farm": "farm",
+    "profile": "profile",
+    "timing": "timing",
+    "delivery": "delivery",
+    "virtual_mac": "virtual_mac",
+    "gateway": "gateway",
+    "port": "port",
+    "members": "members",
+    "voters": "voters",
+    "vips": "vips",
+    "groups": "groups",
+    "rules": "rules",
+    "weights": "weights",
+    "drop_without_rule": "drop_without_rule",
+    "drain_deadline_s": "drain_deadline_s",
+    "outside_vips": "outside_vips",
+    "third_vote": "third_vote",
+    "shared_paths": "shared_paths",
+    "floating_vips": "floating_vips",
+}
 """Fields of `FarmConfig` that say who serves what: they come into force on all nodes at one moment. The others need
 not. These are a node's own table `[node]`, and what is shared but serves nobody: `[metrics]`, `[health]`, `[notify]`,
-and the scripts of modules."""
+and the scripts of modules. Each stands under its key in stored files, which never changes."""
 _SINCE = {"third_vote": "", "shared_paths": (), "floating_vips": ()}
 """Fields that came after the first release, with their default. There they do not count, so that nodes of two releases
 give one file the same number, and a rolling upgrade serves."""
+_HASHED: dict[type, str] = {
+    Timing: "Timing(heartbeat_ns=%s, lease_ns=%s, hold_down_ns=%s, hold_down_max_ns=%s, clock_error=%s)",
+    Member: "Member(id=%s, name=%s, role=%s, addresses=%s, weight=%s)",
+    Group: "Group(index=%s, name=%s)",
+    Rule: "Rule(index=%s, name=%s, vip=%s, protocol=%s, port=%s, affinity=%s, group=%s, last_port=%s)",
+    Profile: "<Profile.%s: %r>",
+    Delivery: "<Delivery.%s: %r>",
+    Role: "<Role.%s: %r>",
+    Protocol: "<Protocol.%s: %r>",
+    Affinity: "<Affinity.%s: %r>",
+}
+"""The text that is hashed for each type. All releases must hash the same, whatever the names in Python become."""
 
 
 def config_id(config: FarmConfig, hash_key: bytes) -> ConfigId:
     """The number of a configuration: equal on two nodes if and only if these can serve one farm together."""
-    apart = {"voters", "weights", "outside_vips"} | {name for name in _SINCE if getattr(config, name) == _SINCE[name]}
-    parts = [getattr(config, name) for name in AGREED if name not in apart]
+    values = {key: getattr(config, name) for key, name in AGREED.items()}
+    apart = {"voters", "weights", "outside_vips"} | {key for key in _SINCE if values[key] == _SINCE[key]}
+    parts = [value for key, value in values.items() if key not in apart]
     parts += [sorted(config.voters), [sorted(weights.items()) for weights in config.weights]]
     parts += sorted(map(str, config.outside_vips))
     return ConfigId(_digest(hash_key, parts) or 1)
@@ -70,20 +85,34 @@ def placement(config: FarmConfig, hash_key: bytes) -> tuple[Placed, ...]:
     return tuple(sorted(found))
 
 
+def hashed_text(value: object) -> str:
+    """Return `repr(value)`, but with the fixed names of `_HASHED`."""
+    if isinstance(value, StrEnum):
+        return _HASHED[type(value)] % (value.upper().replace("-", "_"), value.value)
+    if is_dataclass(value):  # Unlike `format`, `%` fails if a new field has no place in the text.
+        return _HASHED[type(value)] % tuple(hashed_text(getattr(value, one.name)) for one in fields(value))
+    if isinstance(value, list | tuple):
+        items = ", ".join(map(hashed_text, value))
+        return f"[{items}]" if isinstance(value, list) else f"({items}{',' * (len(value) == 1)})"
+    return repr(value)
+
+
 def _digest(hash_key: bytes, parts: object) -> int:
     # Keyed, so that nobody learns the hash key by trying: the numbers are shown to people.
-    return int.from_bytes(hashlib.blake2b(repr(parts).encode(), digest_size=8, key=hash_key).digest(), "big")
+    return int.from_bytes(hashlib.blake2b(hashed_text(parts).encode(), digest_size=8, key=hash_key).digest(), "big")
 
 
 def agreed_text(config: FarmConfig) -> str:
     """What nodes agree on in `config`, as JSON."""
-    return json.dumps({name: _reader(name).dump_python(getattr(config, name), mode="json") for name in AGREED})
+    return json.dumps(
+        {key: _reader(name).dump_python(getattr(config, name), mode="json") for key, name in AGREED.items()}
+    )
 
 
 def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
     """`own` with what `agreed_text` once said. ValueError if that is damaged, or does not name this node."""
     data = _SINCE | json.loads(text)
-    agreed: dict[str, Any] = {name: _reader(name).validate_python(data[name], strict=False) for name in AGREED}
+    agreed = {name: _reader(name).validate_python(data[key], strict=False) for key, name in AGREED.items()}
     me = next((member for member in agreed["members"] if member.id == own.me.id), None)
     # With another name and other addresses, that member is another server, which had this number before.
     if me is None or (me.name != own.me.name and set(me.addresses).isdisjoint(own.me.addresses)):

@@ -6,6 +6,7 @@ from __future__ import annotations
 import hashlib
 from dataclasses import replace
 
+from farmd.config.farm.config_id import hashed_text
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import check_contents
 from farmd.findings.catalogue.engine import FARM_RENAMED
@@ -20,7 +21,7 @@ def fingerprint(config: FarmConfig) -> str:
         config.filters,
         str(config.pin_dir),
     )
-    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+    return hashlib.sha256(hashed_text(parts).encode()).hexdigest()[:16]
 
 
 def check_change(before: FarmConfig, after: FarmConfig) -> None:
