@@ -29,8 +29,10 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
 from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
 from farmd.model.sync import SyncJob, VersionData
+from farmd.sync import agent_calls as calls
+from farmd.sync.gate import SyncStatus
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
-from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
 from farmd.sync.serving import serve
 from farmd.sync.settings import SyncSettings
@@ -78,25 +80,27 @@ class SyncAgent:
             self._loop.call_soon_threadsafe(self._server.publish, event)
 
     def _answer(self, what: str, asked: Message) -> Message | Awaitable[Message]:
-        match what:
-            case "status":
-                return self._status(asked)
-            case "begin":
-                return self._begin(asked["verb"], SyncRequest(**asked["request"]))
-            case "job":
-                return self._job(asked["job"], asked["after"])
-            case "history":
-                return {"versions": self._history()}
-            case "end" if self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._runs_job():
+        match call := calls.SyncAgentCall[Any].decode(asked, what):
+            case calls.GetSyncStatus():
+                return call.reply(self._status(call))
+            case calls.BeginSyncJob():
+                return self._begin(call.verb, call.request)
+            case calls.GetSyncJob():
+                return self._job(call.job, call.after)
+            case calls.GetSyncHistory():
+                return call.reply({"versions": self._history()})
+            case calls.EndSyncAgent() if (
+                self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._runs_job()
+            ):
                 self._stop.set()
         return {}
 
     def _runs_job(self) -> bool:
         return not all(job["is_over"] for job in self._jobs.values())
 
-    def _status(self, asked: Message) -> Message:
+    def _status(self, call: calls.GetSyncStatus) -> SyncStatus:
         node, before = self._node, self._node.view
-        node.view = ViewSeen(frozenset(asked["members"]), max(asked["away_ns"], before.away_ns), time.monotonic())
+        node.view = ViewSeen(frozenset(call.members), max(call.away_ns, before.away_ns), time.monotonic())
         if node.view.members != before.members or not before.received_s:
             self._upkeep.wake()
         return {
@@ -109,7 +113,7 @@ class SyncAgent:
             "silent": {name: why for name, why in self._upkeep.silent.items() if name in node.view.members},
         }
 
-    def _begin(self, verb: str, request: SyncRequest) -> Message:
+    def _begin(self, verb: str, request: calls.SyncRequest) -> Message:
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
         def on_step(step: str, node: str, values: Message) -> None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
-from dataclasses import asdict
 from functools import partial
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.sync import SYNC_BUSY, SYNC_FAILED
-from farmd.sync.changes import read_changes
+from farmd.sync import peer_calls as calls
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
 from farmd.sync.transaction import Transaction, VersionOffer
@@ -40,8 +39,7 @@ def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]
 
 def _ask(node: SyncNode, peer: str) -> PeerVersions:
     with node.dial(peer) as channel:
-        newest = node.versions().encode()["newest"]
-        return PeerVersions.read(channel.ask("hear", within_s=_ANSWER_S * node.settings.slack, newest=newest))
+        return channel.ask(calls.ExchangeVersions(node.versions().newest), within_s=_ANSWER_S * node.settings.slack)
 
 
 def catch_up(node: SyncNode, answers: Mapping[str, PeerVersions]) -> None:
@@ -68,11 +66,11 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
         stack.enter_context(node.locked(SyncWork.CATCHING_UP, _LOCK_S))
         channels = {peer: stack.enter_context(node.dial(peer)) for peer in sorted(set(sources.values()))}
         for channel in channels.values():
-            channel.ask("lock", work=SyncWork.SERVING)
+            channel.ask(calls.LockNode(SyncWork.SERVING))
 
         def probe(step: str, **values: object) -> None:
             for channel in channels.values():  # It raises if the peer has died, and that ends the copy.
-                channel.ask("hear", newest={})
+                channel.ask(calls.ExchangeVersions({}))
 
         transaction = stack.enter_context(Transaction(node, probe))
         before = {path: node.ledger[path].version for path in sources}
@@ -80,7 +78,7 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
         transaction.prepare(may_overwrite=True)
         for channel in channels.values():
             with suppress(FarmError):
-                channel.send({"ask": "unlock"})
+                channel.send(calls.UnlockNode().encode())
         channels.clear()
         try:
             transaction.commit()
@@ -96,11 +94,10 @@ def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel
         raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
     node.refresh(tree, scan=tree.live.is_blind)
     record = node.ledger[tree.path]
-    said = channel.ask("offer", path=tree.path, since=asdict(record.version))
-    history = [Version.read(one) for one in said["history"]]
+    said = channel.ask(calls.GetChanges(tree.path, record.version))
+    history = list(said.history)
     if history and history[-1] > record.version:
-        changes = None if said["changes"] is None else read_changes(said["changes"])
-        transaction.receive(tree, VersionOffer(channel.peer, history[-1], changes, said["owners"]), is_exact=False)
+        transaction.receive(tree, VersionOffer(channel.peer, history[-1], said.changes, said.owners), is_exact=False)
     return history
 
 

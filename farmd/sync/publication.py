@@ -10,10 +10,10 @@ A node that drops out of the view is not waited for: it gets no clients until it
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future, wait
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -30,11 +30,13 @@ from farmd.findings.catalogue.sync import (
     SYNC_UNREACHABLE,
 )
 from farmd.sync import copying, trees
+from farmd.sync import peer_calls as calls
+from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.changes import ChangeKind, Changes, first_of
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
 from farmd.sync.transaction import Transaction
-from farmd.sync.versions import PeerVersions, Version, next_version, version_at
+from farmd.sync.versions import Version, next_version, version_at
 from farmd.sync.wire import SyncChannel
 
 LOCK_S = 60.0
@@ -48,21 +50,6 @@ NodeStep = Callable[[str, str, Message], None]
 """Gets a step, the node that has taken it, and its values."""
 
 
-@dataclass(frozen=True, slots=True)
-class SyncRequest:
-    """What a person has asked for."""
-
-    paths: Sequence[str] = ()
-    """None: all."""
-    by: str = ""
-    note: str = ""
-    accept: Collection[str] = ()
-    """Of `overwrite`, `empty` and `stale`."""
-    scan: bool = False
-    version: int = 0
-    """Where a rollback leads; 0: to the version before the newest."""
-
-
 class Publication:
     """One command. Its methods raise FarmError."""
 
@@ -70,7 +57,7 @@ class Publication:
         self._node, self._request, self._on_step = node, request, on_step
         self._trees = node.chosen(request.paths)
         self._channels: dict[str, SyncChannel] = {}
-        self._answers: dict[str, Message] = {}
+        self._answers: dict[str, calls.LockAnswer] = {}
         self._offers: dict[str, tuple[Version, Changes | None]] = {}
 
     def compare(self) -> None:
@@ -217,14 +204,14 @@ class Publication:
                 continue
             try:
                 self._channels[name] = channel = locks.enter_context(node.dial(name))
-                self._answers |= self._gather({name: partial(channel.ask, "lock", work=SyncWork.PUBLISHING)})
+                self._answers |= self._gather({name: partial(channel.ask, calls.LockNode(SyncWork.PUBLISHING))})
             except FarmError as error:
                 if not SYNC_UNREACHABLE.matches(error):
                     raise
                 if name not in node.settings.witnesses:
                     return error
         for name, answer in self._answers.items():
-            theirs = PeerVersions.read(answer["versions"])
+            theirs = answer.versions
             node.ledger.hear(theirs.newest)
             for tree in self._trees:
                 if node.settings.holds(name, tree.config) and tree.path not in theirs.held:
@@ -238,25 +225,25 @@ class Publication:
         for path, (version, changes) in self._offers.items():
             with node.failing(path):
                 owners = copying.owners_of(node.trees[path].store.tree, changes)
-            offers[path] = {"version": asdict(version), "changes": changes, "owners": owners}
-        calls: dict[str, Callable[[], Any]] = {node.me: partial(transaction.prepare, may_overwrite=may_overwrite)}
+            offers[path] = calls.NewVersion(version, changes, owners)
+        work: dict[str, Callable[[], Any]] = {node.me: partial(transaction.prepare, may_overwrite=may_overwrite)}
         for name, answer in list(self._answers.items()):
-            held = PeerVersions.read(answer["versions"]).held
+            held = answer.versions.held
             is_level = all(held[path] == node.ledger[path].version for path in self._offers if path in held)
-            if is_level and answer["is_ready"]:
-                calls[name] = partial(self._ask, name, "prepare", offers=offers, may_overwrite=may_overwrite)
+            if is_level and answer.is_ready:
+                work[name] = partial(self._ask, name, calls.PrepareVersions(offers, may_overwrite))
             else:
                 self._on_step("skipped", name, {"is_gone": False})
-        prepared = self._gather(calls)
+        prepared = self._gather(work)
         self._answers = {name: answer for name, answer in self._answers.items() if name in prepared}
 
     def _commit_all(self, transaction: Transaction, version: Version) -> None:
         node, failures = self._node, {}
-        newest = {path: asdict(offer[0]) for path, offer in self._offers.items()}
+        newest = {path: offer[0] for path, offer in self._offers.items()}
 
         def commit(name: str) -> None:
             try:
-                transaction.commit() if name == node.me else self._ask(name, "commit")
+                transaction.commit() if name == node.me else self._ask(name, calls.CommitVersions())
             except FarmError as error:
                 failures[name] = error
             else:
@@ -268,7 +255,7 @@ class Publication:
             raise failures[node.me]
         node.ledger.hear(dict.fromkeys(newest, version))
         for name in self._channels.keys() - self._answers.keys():  # They must give their clients away now.
-            self._gather({name: partial(self._ask, name, "hear", newest=newest)}, is_needed=False)
+            self._gather({name: partial(self._ask, name, calls.ExchangeVersions(newest))}, is_needed=False)
         data = {"version": version.number, "paths": list(newest), "by": version.by}
         node.emit("sync.published", f"version {version.number} of {', '.join(newest)} is published", data)
         for name, error in failures.items():
@@ -278,15 +265,12 @@ class Publication:
                 raise SYNC_INCOMPLETE.error(version=version.number, peer=name, cause=error.cause) from error
         self._report("published", version=version.number, paths=list(newest))
 
-    def _ask(self, name: str, what: str, **arguments: Any) -> Message:
-        def pass_on(message: Message) -> None:
-            self._on_step(message["step"], name, message["values"])
+    def _ask(self, name: str, call: calls.SyncPeerCall[Any]) -> None:
+        self._channels[name].ask(call, on_step=lambda one: self._on_step(one.step, name, one.values))
 
-        return self._channels[name].ask(what, on_step=pass_on, **arguments)
-
-    def _gather(self, calls: dict[str, Callable[[], Any]], *, is_needed: bool = True) -> dict[str, Any]:
+    def _gather(self, work: dict[str, Callable[[], Any]], *, is_needed: bool = True) -> dict[str, Any]:
         """Run one call for each node at once. Returns the results of the nodes that have not left the view."""
-        running: dict[str, Future[Any]] = {name: in_thread(call) for name, call in calls.items()}
+        running: dict[str, Future[Any]] = {name: in_thread(call) for name, call in work.items()}
         while wait(running.values(), _POLL_S).not_done:
             for name in (name for name in running if name in self._channels and self._is_gone(name)):
                 self._channels[name].cut()

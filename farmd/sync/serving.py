@@ -1,13 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers the other nodes' agents. One connection is one thread.
-
-hear      learn these versions, and send yours
-fetch     be the source of a pass of the checksum engine, on this connection
-lock      hold this node's lock until the connection ends. Then:
-  offer     what has changed since this version?
-  prepare   fetch, stage and validate these versions
-  commit    switch to them. A connection that ends before this undoes `prepare`
-"""
+"""Answers the other nodes' agents. One connection is one thread."""
 
 from __future__ import annotations
 
@@ -15,19 +7,19 @@ import socket
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from dataclasses import asdict
 from functools import partial
 from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message
 from farmd.findings.catalogue.sync import NO_SUCH_VERSION, NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.sync import copying, wire
-from farmd.sync.changes import read_changes
+from farmd.sync import peer_calls as calls
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import LOCK_S
 from farmd.sync.transaction import Transaction, VersionOffer
-from farmd.sync.versions import Version
+from farmd.sync.versions import PeerVersions, Version
 
 _MOST_CALLS = 128
 _FIRST_S = 10.0
@@ -66,44 +58,54 @@ class _PeerCall:
         request = self._channel.receive(_FIRST_S)
         try:
             with self._held:
-                while request["ask"] not in ("fetch", "unlock"):
+                while request["ask"] not in (calls.FetchVersion.NAME, calls.UnlockNode.NAME):
                     self._channel.send(self._answer(request))
                     request = self._channel.receive()
-            if request["ask"] == "fetch":
-                self._fetch(request)
+            if request["ask"] == calls.FetchVersion.NAME:
+                self._fetch(from_json(calls.FetchVersion, request))
         finally:
             if self._transaction is not None:  # The leader may have died after others have switched.
                 self._on_news()
 
     def _answer(self, request: Message) -> Message | FarmError:
-        handlers = {"hear": self._hear, "lock": self._lock}
-        if self._transaction is not None:
-            handlers |= {"offer": self._offer, "prepare": self._prepare, "commit": self._commit}
         try:
-            return handlers[request["ask"]](request)
+            match call := calls.SyncPeerCall[Any].decode(request):
+                case calls.ExchangeVersions():
+                    return call.reply(self._hear(call))
+                case calls.LockNode():
+                    return call.reply(self._lock(call.work))
+                case calls.GetChanges() if self._transaction is not None:
+                    return call.reply(self._offer(self._tree(call.path), call.since))
+                case calls.PrepareVersions() if self._transaction is not None:
+                    self._prepare(self._transaction, call)
+                case calls.CommitVersions() if self._transaction is not None:
+                    self._commit(self._transaction)
+                case _:
+                    raise KeyError(request["ask"])
+            return {}
         except FarmError as error:
             return error
         except (KeyError, TypeError, ValueError) as error:
             return SYNC_FAILED.error(path="sync", me=self._node.me, cause=f"it does not understand {error}")
 
-    def _tree(self, request: Message) -> SharedTree:
-        if (tree := self._node.trees.get(request["path"])) is None:
-            raise NOT_SHARED.error(path=request["path"], known=list(self._node.trees))
+    def _tree(self, path: str) -> SharedTree:
+        if (tree := self._node.trees.get(path)) is None:
+            raise NOT_SHARED.error(path=path, known=list(self._node.trees))
         return tree
 
-    def _hear(self, request: Message) -> Message:
+    def _hear(self, call: calls.ExchangeVersions) -> PeerVersions:
         before = self._node.ledger.records
-        self._node.ledger.hear({path: Version.read(one) for path, one in request["newest"].items()})
+        self._node.ledger.hear(call.newest)
         if self._node.ledger.records is not before:
             self._on_news()
-        return self._node.versions().encode()
+        return self._node.versions()
 
-    def _lock(self, request: Message) -> Message:
-        node, work = self._node, SyncWork(request["work"])
+    def _lock(self, work: SyncWork) -> calls.LockAnswer:
+        node = self._node
         is_leader = work is SyncWork.PUBLISHING
         for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
             if is_leader and node.work is SyncWork.CATCHING_UP:
-                return {"versions": node.versions().encode(), "is_ready": False}
+                return calls.LockAnswer(node.versions(), is_ready=False)
             try:
                 self._held.enter_context(node.locked(work, _SERVE_S))
                 break
@@ -112,56 +114,48 @@ class _PeerCall:
                     raise
         self._transaction = self._held.enter_context(Transaction(node, self._report))
         is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in node.trees.values())
-        return {"versions": node.versions().encode(), "is_ready": is_ready}
+        return calls.LockAnswer(node.versions(), is_ready)
 
     def _report(self, step: str, **values: Any) -> None:
-        self._channel.send({"step": step, "values": values})
+        self._channel.send(to_json(wire.PeerStep(step, values)))
 
-    def _offer(self, request: Message) -> Message:
-        tree, since = self._tree(request), Version.read(request["since"])
+    def _offer(self, tree: SharedTree, since: Version) -> calls.ChangesSince:
         self._node.tidy(tree)
         history = self._node.ledger[tree.path].history
         with self._node.failing(tree.path):
             changes = tree.store.changed_by(one for one in history if one > since) if since in history else None
             owners = copying.owners_of(tree.store.tree, changes)
-        return {"history": [asdict(one) for one in history], "changes": changes, "owners": owners}
+        return calls.ChangesSince(history, changes, owners)
 
-    def _prepare(self, request: Message) -> Message:
-        node, transaction = self._node, self._transaction
-        assert transaction is not None
-        for path, offer in request["offers"].items():
-            node.pending = self._versions[path] = version = Version.read(offer["version"])
+    def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
+        node = self._node
+        for path, new in call.offers.items():
+            node.pending = self._versions[path] = new.version
             if (tree := node.trees.get(path)) is not None:
                 node.refresh(tree, scan=tree.live.is_blind)
-                changes = None if offer["changes"] is None else read_changes(offer["changes"])
-                transaction.receive(
-                    tree, VersionOffer(self._channel.peer, version, changes, offer["owners"]), is_exact=True
-                )
-        transaction.prepare(may_overwrite=request["may_overwrite"])
-        return {}
+                offer = VersionOffer(self._channel.peer, new.version, new.changes, new.owners)
+                transaction.receive(tree, offer, is_exact=True)
+        transaction.prepare(may_overwrite=call.may_overwrite)
 
-    def _commit(self, request: Message) -> Message:
-        assert self._transaction is not None
+    def _commit(self, transaction: Transaction) -> None:
         try:
-            self._transaction.commit()
+            transaction.commit()
         finally:
             self._node.ledger.hear(self._versions)
-        return {}
 
-    def _fetch(self, request: Message) -> None:
+    def _fetch(self, call: calls.FetchVersion) -> None:
         """The caller, or the publication that it takes part in, holds our lock. So the store stands still."""
         node = self._node
         try:
-            tree, version = self._tree(request), Version.read(request["version"])
+            tree, version = self._tree(call.path), call.version
             if version not in (node.pending, node.ledger[tree.path].version):
                 raise NO_SUCH_VERSION.error(version=version.number, path=tree.path, me=node.me)
         except FarmError as error:
             self._channel.send(error)
             return
-        changes = None if request["changes"] is None else read_changes(request["changes"])
-        only = copying.selection(tree.store.tree, changes)
-        self._channel.send({"only": only})
+        only = copying.selection(tree.store.tree, call.changes)
+        self._channel.send(call.reply(only))
         make = partial(copying.engine, tree.store.tree, f"{tree.path} on {node.me}", only, tree.live.patterns)
-        with closing(make(renumbering=request["renumbering"])) as run:
+        with closing(make(renumbering=call.renumbering)) as run:
             fd = self._channel.for_engine()
             run.source(fd, fd)

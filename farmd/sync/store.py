@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.files.durable import replace_file, sync_folder
+from farmd.base.net.codec import from_json
 from farmd.sync import trees
 from farmd.sync.changes import ChangeKind, Changes, directories_of, merged, read_changes, whole
 from farmd.sync.versions import NO_VERSION, Version
@@ -60,7 +61,7 @@ class PathRecord:
     def read(cls, data: Mapping[str, Any]) -> PathRecord:
         """The inverse of `asdict`."""
         plain = cls(**{name: data[name] for name in cls.__dataclass_fields__ if name in data})
-        history, heard = tuple(map(Version.read, data["history"])), Version.read(data["heard"])
+        history, heard = from_json(tuple[Version, ...], data["history"]), from_json(Version, data["heard"])
         return replace(plain, history=history, heard=heard, unswitched=read_changes(data["unswitched"]))
 
 

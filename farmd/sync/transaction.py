@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, Self
@@ -31,6 +31,7 @@ from farmd.sync.changes import (
     whole,
 )
 from farmd.sync.node import SharedTree, SyncNode
+from farmd.sync.peer_calls import FetchVersion
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
 from farmd.trees.checksum import Difference, PassMode
@@ -158,8 +159,7 @@ class Transaction:
         """One pass of the engine from the peer's store to ours. The thread that reads the peer can write only there."""
         root, patterns = tree.store.tree, tree.live.patterns
         with self._node.dial(offer.peer) as channel:
-            asked: dict[str, Any] = {"path": tree.path, "version": asdict(offer.version), "changes": changes}
-            only = channel.ask("fetch", **asked, renumbering=renumbering)["only"]
+            only = channel.ask(FetchVersion(tree.path, offer.version, changes, renumbering))
             with closing(copying.engine(root, f"{tree.path} on {self._node.me}", only, patterns, mode)) as run:
                 fd = channel.for_engine()
                 try:

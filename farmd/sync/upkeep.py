@@ -14,10 +14,11 @@ from farmd.base.errors import FarmError
 from farmd.base.log import log
 from farmd.findings.catalogue.sync import SYNC_BUSY
 from farmd.model.sync import SharedPathData
+from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.catch_up import ask_others, catch_up
 from farmd.sync.changes import significant
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
-from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.publication import Publication
 from farmd.sync.versions import PeerVersions
 
 QUIET_S = 2.0

@@ -7,8 +7,7 @@ A publication has one number for the whole cluster. A path's version is the last
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
-from typing import Any
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -28,11 +27,6 @@ class Version:
     def __bool__(self) -> bool:
         return bool(self.at_ns)
 
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> Version:
-        """The inverse of `asdict`. A later release may have more fields."""
-        return cls(**{name: data[name] for name in cls.__dataclass_fields__ if name in data})
-
 
 NO_VERSION = Version()
 
@@ -47,16 +41,6 @@ class PeerVersions:
     is_sure: bool = False
     """It has been in the view since it last asked the others, so no publication has passed it by."""
     is_publishing: bool = False
-
-    def encode(self) -> dict[str, Any]:
-        """As plain JSON values."""
-        return asdict(self)
-
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> PeerVersions:
-        """The inverse of `encode`."""
-        held, newest = ({path: Version.read(one) for path, one in data[key].items()} for key in ("held", "newest"))
-        return cls(held, newest, bool(data["is_sure"]), bool(data["is_publishing"]))
 
 
 def is_conclusive(others: Collection[str], answers: Mapping[str, PeerVersions]) -> bool:

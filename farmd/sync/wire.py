@@ -9,24 +9,33 @@ from __future__ import annotations
 import json
 import socket
 import ssl
-import struct
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from functools import cache
-from typing import Any
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.net.codec import from_json
+from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message, answer_line, opened
+from farmd.channel.framing import HEADER_BYTES, Framing
 from farmd.channel.keys import WITNESS, Keys
 from farmd.channel.tls import pumped
 from farmd.findings.catalogue.sync import SYNC_UNREACHABLE
 
-_LENGTH = struct.Struct("!I")
-_MOST_BYTES = 1 << 29
+_FRAMING = Framing("big", 1 << 29)
 _CONNECT_S = 1.0
 _STALLED_S = 120
 _DEAD_S = 5
 """A peer whose kernel acknowledges nothing for so long has lost its power, or its network."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeerStep:
+    """Progress that comes before an answer."""
+
+    step: str
+    values: Message
 
 
 class AgentKeys(Keys):
@@ -65,7 +74,7 @@ class SyncChannel:
         """Send a request, an answer or a refusal."""
         line = answer_line(0, message)
         try:
-            self._plain.sendall(_LENGTH.pack(len(line)) + line)
+            self._plain.sendall(_FRAMING.frame(line))
         except OSError as error:
             raise self._broken(reason(error)) from error
 
@@ -73,9 +82,7 @@ class SyncChannel:
         """The next message. Raises it if it is a refusal."""
         try:
             self._plain.settimeout(within_s)
-            (length,) = _LENGTH.unpack(self._read(_LENGTH.size))
-            if length > _MOST_BYTES:
-                raise ValueError("its message is too long")
+            length = _FRAMING.length(self._read(HEADER_BYTES))
             message = opened(json.loads(self._read(length)))
             self._plain.settimeout(None)
         except (OSError, ValueError) as error:
@@ -85,14 +92,18 @@ class SyncChannel:
         return message
 
     def ask(
-        self, what: str, *, within_s: float | None = None, on_step: Callable[[Message], None] | None = None, **more: Any
-    ) -> Message:
+        self,
+        call: DeclaredCall[Reply],
+        *,
+        within_s: float | None = None,
+        on_step: Callable[[PeerStep], None] | None = None,
+    ) -> Reply:
         """Send a request, and return its answer. `on_step` gets the progress that comes before that."""
-        self.send({"ask": what, **more})
+        self.send(call.encode())
         while "step" in (message := self.receive(within_s)):
             if on_step is not None:
-                on_step(message)
-        return message
+                on_step(from_json(PeerStep, message))
+        return call.read_reply(message)
 
     def _read(self, count: int) -> bytearray:
         data = bytearray()

@@ -26,6 +26,7 @@ _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
     *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync"),
+    "mirror.connection",  # For the calls to an agent.
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
 _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors"}

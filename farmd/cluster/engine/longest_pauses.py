@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from farmd.config.farm.values import LEASE_MS
 from farmd.model.nodes import BootId, NodeId
@@ -12,7 +12,8 @@ _OUTAGE_NS = LEASE_MS[-1] * 1_000_000
 """No timing rides out a longer silence, so it is a failure and says nothing about timings."""
 
 
-class SeenPauses(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class SeenPauses:
     """What was seen in `observed_ns`."""
 
     observed_ns: int

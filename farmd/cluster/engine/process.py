@@ -27,6 +27,8 @@ from farmd.base.clock import boot_ns, suspended_ns
 from farmd.base.errors import FarmError
 from farmd.base.log import log
 from farmd.base.net.rpc import LineServer
+from farmd.base.net.rpc_format import Message
+from farmd.cluster.engine import calls
 from farmd.cluster.engine.alarm import Alarm
 from farmd.cluster.engine.config_store import EngineStart, KeyedConfig
 from farmd.cluster.engine.filter_controls import FilterControls, FilterWriter
@@ -44,8 +46,7 @@ from farmd.cluster.engine.offers import Offers
 from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import OverloadGuard, go_realtime
-from farmd.cluster.engine.report import EngineReport, PeerReport, encode_report
-from farmd.cluster.engine.requests import request_of
+from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.stopping import GentleStop
@@ -83,7 +84,15 @@ from farmd.model.view import NO_BALLOT, ConfigId
 
 _SUSPEND_TOLERANCE_NS = 50_000_000
 """Jiffies stand still in a suspend and BOOTTIME goes on; below this the two clocks just drift."""
-_DECIDING = frozenset({"request", "forget-held", "written", "withdraw", "offer", "vote", "gateway"})
+_DECIDING = (
+    calls.RequestView,
+    calls.ForgetHeld,
+    calls.ConfirmWritten,
+    calls.WithdrawOffer,
+    calls.OfferConfigs,
+    calls.TiebreakerVote,
+    calls.SetGateway,
+)
 """The daemon's calls after which the core may decide something."""
 
 
@@ -346,10 +355,8 @@ class Engine:
 
     # What the daemon asks ---------------------------------------------------------------------------------------
 
-    def _answer(self, what: str, arguments: dict[str, Any]) -> dict[str, Any] | Awaitable[dict[str, Any]]:
+    def _answer(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
         try:
-            if what == "hand-over":
-                return hand_over(self._bequeath, arguments["path"])
             return self._do(what, arguments)
         except FarmError:
             raise
@@ -357,60 +364,61 @@ class Engine:
             self._fail(surprise)
             raise ENGINE_FAILED.error(cause=repr(surprise)) from surprise
 
-    def _do(self, what: str, arguments: dict[str, Any]) -> dict[str, Any]:
-        self._unattended.hear(what, arguments)
-        now = self._catch_up() if what in _DECIDING else boot_ns()
-        match what:
-            case "report":
-                return {"report": encode_report(self._report(now)), "version": __version__}
-            case "pauses":
-                return self._pauses.take(now)._asdict()
-            case "request":
-                self._execute(self._node.request(now, request_of(arguments), is_lasting="lasting" in arguments))
-            case "connections" if self._is_current(arguments):
-                self._node.report_connections(arguments["established"], arguments["held"])
-            case "forget-held" if self._is_current(arguments):
-                for group, plane in enumerate(arguments["planes"]):
-                    self._execute(self._node.forget_held(now, group, int(plane, 16)))
-            case "pulse" | "connections" | "forget-held":
+    def _do(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
+        call = calls.EngineCall[Any].decode(arguments, what)
+        if isinstance(call, calls.StartSuccessor):
+            return hand_over(self._bequeath, call.path)
+        self._unattended.hear(call)
+        now = self._catch_up() if isinstance(call, _DECIDING) else boot_ns()
+        match call:
+            case calls.GetReport():
+                return call.reply(calls.VersionedReport(self._report(now), __version__))
+            case calls.TakePauses():
+                return call.reply(self._pauses.take(now))
+            case calls.RequestView():
+                self._execute(self._node.request(now, call.request, is_lasting=call.is_lasting))
+            case calls.SetConnections() if call.ballot == str(self._node.view.ballot):
+                self._node.report_connections(call.established, call.held)
+            case calls.ForgetHeld() if call.ballot == str(self._node.view.ballot):
+                for group, bitmap in enumerate(call.bitmaps):
+                    self._execute(self._node.forget_held(now, group, bitmap))
+            case calls.Pulse() | calls.SetConnections() | calls.ForgetHeld():
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
-            case "hinder":
-                is_commanded = arguments.get("ordered", False)
-                self._hinder(arguments["group"], Unavailability.NOT_WELL, arguments["there"], is_commanded=is_commanded)
-            case "silent" if self._listeners is not None:
-                self._listeners.examine(arguments["rules"])
-            case "unanswered" if self._listeners is not None:
-                self._listeners.set_unanswered(arguments["rules"])
-            case "unwritten":
-                return {
-                    "roll": None
-                    if (voter_set := self._node.config_status.unwritten) is None
-                    else voter_set_text(voter_set)
-                }
-            case "written":
-                self._execute(self._node.remembered(now, read_voter_set(arguments["roll"])))
-            case "withdraw":
+            case calls.SetHealth():
+                self._hinder(call.group, Unavailability.NOT_WELL, call.is_unavailable, is_commanded=call.is_commanded)
+            case calls.SetSilent() if self._listeners is not None:
+                self._listeners.examine(call.rules)
+            case calls.SetUnanswered() if self._listeners is not None:
+                self._listeners.set_unanswered(call.rules)
+            case calls.GetUnwritten():
+                voter_set = self._node.config_status.unwritten
+                return call.reply(None if voter_set is None else voter_set_text(voter_set))
+            case calls.ConfirmWritten():
+                self._execute(self._node.remembered(now, read_voter_set(call.voter_set)))
+            case calls.WithdrawOffer():
                 self._execute(self._offers.withdraw(now))
-                return {"file": self._node.config_status.tables}
-            case "offer":
-                self._offer(now, arguments)
-            case "vote":
-                if "until_ns" in arguments:
-                    self._execute(self._node.vote(now, arguments["until_ns"], arguments["store"]))
-                return {"wanted": self._wants_vote, "boot": self._boot}
-            case "gateway":
+                return call.reply(self._node.config_status.tables)
+            case calls.OfferConfigs():
+                self._offer(now, call)
+            case calls.TiebreakerVote():
+                if call.until_ns is not None:
+                    self._execute(self._node.vote(now, call.until_ns, call.store or ""))
+                return call.reply(calls.VoteIntent(self._wants_vote, self._boot))
+            case calls.SetGateway():
                 is_flooded = self._receiver.is_besieged(now)
-                self._execute(self._node.gateway(now, arguments["reachable"], arguments["asked_ns"], is_flooded))
-            case "host":
-                self._service.host_serves = arguments["serves"]
+                self._execute(self._node.gateway(now, call.is_reachable, call.asked_ns, is_flooded))
+            case calls.SetHost():
+                self._service.host_serves = call.serves
                 self._wake()
-            case "announce":
-                self._announcer.obey(arguments)
-            case "service":
-                self._announcer.configure(places := Whereabouts.of(arguments))
+            case calls.AnnounceVips(is_claimed=True):
+                self._announcer.contradict(spokesman_only=bool(call.spokesman_only))
+            case calls.AnnounceVips():
+                self._announcer.announce()
+            case calls.SetVips():
+                self._announcer.configure(places := Whereabouts(call.vips, call.interfaces, call.mac or None))
                 self._service.names, self._unattended.expected = places.interfaces, places
                 if self._directed is not None:
-                    self._directed.configure(arguments["interfaces"], reads_ttl=arguments.get("reads_ttl", False))
+                    self._directed.configure(call.interfaces, reads_ttl=call.reads_ttl)
             case _:
                 raise UNKNOWN_ENGINE_CALL.error(what=what)
         return {}
@@ -422,20 +430,15 @@ class Engine:
             self._transport.close()  # The heir needs the port.
         return handover
 
-    def _offer(self, now: int, offer: dict[str, Any]) -> None:
+    def _offer(self, now: int, offer: calls.OfferConfigs) -> None:
         """farm.toml or the key file has changed. Raises KernelError if a port or an address cannot be had."""
-        known = [*map(EngineConfig.decode, offer["terms"])]
-        ring = KeyRing.parse(offer["keys"], self._config.key_file)
-        commands = self._offers.offer(now, known, is_undo="undo" in offer)
+        ring = KeyRing.parse(offer.keys, self._config.key_file)
+        commands = self._offers.offer(now, offer.configs, is_undo=offer.is_undo)
         self._channel.rekey(ring)
         self._receiver.listen()
         if self._directed is not None:
-            self._directed.prepare(known)
+            self._directed.prepare(offer.configs)
         self._execute(commands)
-
-    def _is_current(self, arguments: dict[str, Any]) -> bool:
-        """Whether the daemon looked at its sockets under the view of now."""
-        return bool(arguments["ballot"] == str(self._node.view.ballot))
 
     def _report(self, now: int) -> EngineReport:
         status = self._node.status(now)

@@ -9,8 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import repeat
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
+from farmd.base.net.codec import FLAT, ROW, WireForm
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.findings.catalogue.engine import ENGINE_KINDS
@@ -68,26 +69,26 @@ class EngineReport:
     """Of the part of the configuration that the engine runs with: a daemon with another one replaces the engine."""
     phase: str
     exclusive: bool
-    view: View | None
+    view: Annotated[View, WireForm(_encode_view, _decode_view)] | None
     started: bool
     view_since_ns: int
     deadline_ns: int
-    planes: tuple[Planes, ...]
-    peers: tuple[PeerReport, ...]
-    warnings: tuple[Finding, ...]
+    planes: tuple[Annotated[Planes, WireForm(_encode_planes, _decode_planes)], ...]
+    peers: tuple[Annotated[PeerReport, ROW], ...]
+    warnings: Annotated[tuple[Finding, ...], FLAT, WireForm(_encode_warnings, _decode_warnings)]
     dropped: dict[str, int]
     """Datagrams not accepted, by reason."""
-    missing: dict[int, int] = field(default_factory=dict)
+    missing: Annotated[dict[int, int], WireForm(lambda since: [*since.items()], dict)] = field(default_factory=dict)
     """Rules, by index, that nobody on this node listens for any more, and since when."""
     founded: bool = True
     """False while this node knows of no first view of the farm. That view needs every server."""
-    voters: VoterSetStatus = field(default_factory=VoterSetStatus)
+    voters: Annotated[VoterSetStatus, WireForm(_encode_voters, _decode_voters)] = field(default_factory=VoterSetStatus)
     is_asking: bool = False
     """A request that this engine got is neither carried out nor given up yet."""
-    unanswered: frozenset[int] | None = None
-    """Rules, by index, that this node gives away because their probes fail. None: this engine cannot do that."""
     is_stopping: bool = False
     """The engine was told to stop, and drains its node first."""
+    unanswered: frozenset[int] | None = None
+    """Rules, by index, that this node gives away because their probes fail. None: this engine cannot do that."""
 
     @property
     def heard(self) -> set[NodeId]:
@@ -109,87 +110,20 @@ class EngineReport:
         return said[group] if group < len(said) else Unavailability.NONE
 
 
-def encode_report(report: EngineReport) -> dict[str, Any]:
-    """`report` as plain JSON values."""
-    return {
-        "at_ns": report.at_ns,
-        "pid": report.pid,
-        "boot": report.boot,
-        "fingerprint": report.fingerprint,
-        "phase": report.phase,
-        "exclusive": report.exclusive,
-        "view": None if report.view is None else _encode_view(report.view),
-        "started": report.started,
-        "view_since_ns": report.view_since_ns,
-        "deadline_ns": report.deadline_ns,
-        "planes": [[_pack(plane_bytes(p)) for p in (one.own, one.held, one.fresh)] for one in report.planes],
-        "peers": [
-            [
-                peer.id,
-                peer.state,
-                peer.since_ns,
-                peer.last_heard_ns,
-                peer.connections,
-                peer.held_connections,
-                peer.config_ids,
-                peer.hindered,
-                peer.leased,
-            ]
-            for peer in report.peers
-        ],
-        "warnings": [str(one) for one in report.warnings],
-        "findings": [one.as_event() for one in report.warnings],
-        "dropped": report.dropped,
-        "missing": list(report.missing.items()),
-        "founded": report.founded,
-        "voters": _encode_voters(report.voters),
-        "is_asking": report.is_asking,
-        "is_stopping": report.is_stopping,
-        "unanswered": None if report.unanswered is None else sorted(report.unanswered),
-    }
+def _encode_planes(planes: Planes) -> list[str]:
+    return [_pack(plane_bytes(one)) for one in (planes.own, planes.held, planes.fresh)]
 
 
-def decode_report(data: dict[str, Any]) -> EngineReport:
-    """The inverse of `encode_report`. An engine outlives an upgrade: a new value goes to the end and has a default.
+def _encode_warnings(warnings: tuple[Finding, ...]) -> dict[str, Any]:
+    return {"warnings": [str(one) for one in warnings], "findings": [one.as_event() for one in warnings]}
 
-    Raises:
-        KeyError, TypeError, ValueError: the other process speaks another version of this form.
-    """
-    return EngineReport(
-        at_ns=data["at_ns"],
-        pid=data["pid"],
-        boot=BootId(data["boot"]),
-        fingerprint=data["fingerprint"],
-        phase=data["phase"],
-        exclusive=data["exclusive"],
-        view=None if data["view"] is None else _decode_view(data["view"]),
-        started=data["started"],
-        view_since_ns=data["view_since_ns"],
-        deadline_ns=data["deadline_ns"],
-        planes=tuple(Planes(*(_plane(text) for text in three)) for three in data["planes"]),
-        peers=tuple(
-            PeerReport(
-                NodeId(node),
-                MemberState(state),
-                since,
-                heard,
-                live,
-                held,
-                tuple(files),
-                tuple(map(Unavailability, hindered)),
-                leased,
-            )
-            for node, state, since, heard, live, held, files, hindered, leased in data["peers"]
-        ),
-        warnings=tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({}))),
-        dropped=data["dropped"],
-        missing=dict(data["missing"]),
-        founded=data["founded"],
-        voters=_decode_voters(data["voters"]),
-        is_asking=data["is_asking"],
-        is_stopping=data.get("is_stopping", False),
-        unanswered=None if data.get("unanswered") is None else frozenset(data["unanswered"]),
-    )
+
+def _decode_warnings(data: dict[str, Any]) -> tuple[Finding, ...]:
+    return tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({})))
+
+
+def _decode_planes(texts: list[str]) -> Planes:
+    return Planes(*map(_plane, texts))
 
 
 def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:

@@ -29,6 +29,7 @@ from typing import Any, Protocol
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
 from farmd.base.net.rpc import LineServer
+from farmd.cluster.engine.calls import EngineCall, OfferConfigs, Pulse, WithdrawOffer
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.kernel.announcer import Whereabouts, own_macs
@@ -224,15 +225,15 @@ class Unattended:
         else:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
 
-    def hear(self, what: str, arguments: Mapping[str, Any]) -> None:
+    def hear(self, call: EngineCall[Any] | None) -> None:
         """A daemon asks something, so it is there. `withdraw` does not count: daemon after daemon may send it at its
         start and then fail, because this host or farm.toml is not right."""
-        if what == "withdraw":
+        if isinstance(call, WithdrawOffer):
             return
-        if "announced" in arguments:
-            self._bgp.hear(arguments["announced"])
-        if what == "offer":
-            self._undo_due_ns = arguments.get("undo_due_ns")  # A farmd of the previous release does not say it.
+        if isinstance(call, Pulse) and call.announced is not None:
+            self._bgp.hear(call.announced)
+        if isinstance(call, OfferConfigs):
+            self._undo_due_ns = call.undo_due_ns
         self.watch()
         if self._is_displaced():
             self._begin(cause="the filter was lost, and the new filter waits for a new engine")

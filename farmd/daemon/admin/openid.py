@@ -21,6 +21,7 @@ from farmd.access.owners import Ownerships
 from farmd.access.tries import LoginTries
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import to_json
 from farmd.daemon.admin.users import AccountsBody
 from farmd.daemon.runtime.controller import Controller, EmitEvent
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -110,7 +111,7 @@ class OpenIdRoutes(Controller):
 
     async def _compare(self, known: Ownerships) -> Ownerships:
         """Send the list to all nodes, and add theirs to it. A node of the first release has none."""
-        body = {"text": owners.render(known)}
+        body = to_json(AccountsBody(owners.render(known)))
         for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
             if not isinstance(answer, FarmError):
                 with suppress(ValueError):

@@ -20,6 +20,7 @@ from farmd.access.authenticator import Authenticator, token_text
 from farmd.access.tries import LoginTries
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import to_json
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
@@ -181,7 +182,7 @@ class Users(Controller):
     async def _spread(self, new: Accounts) -> None:
         """Save `new` and send it to the other nodes. A node that is away asks when it is back."""
         await self._keep(new)
-        await self._nodes.call_all("POST", "/v1/accounts", {"text": accounts.render(new)})
+        await self._nodes.call_all("POST", "/v1/accounts", to_json(AccountsBody(accounts.render(new))))
 
     async def _keep(self, other: Accounts) -> None:
         """Merge `other` into this node's list. The result counts only when it is on the disk."""

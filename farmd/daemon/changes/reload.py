@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.calls import WithdrawOffer
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes import rules
@@ -83,7 +84,7 @@ class Reloader:
             return False
         try:
             async with self._staging:
-                if await self._engine.withdraw() != configs.current.id:
+                if await self._engine.call(WithdrawOffer()) != configs.current.id:
                     return False
                 await asyncio.to_thread(self._write, newest)
                 configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)

@@ -4,7 +4,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
+
+from farmd.base.net.codec import SPARSE
 
 _CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "farm_toml")
 
@@ -84,9 +86,9 @@ class LockBody(_WithFiles):
     revision: str
     based_on: list[Any]
     ends: bool
-    new_mirrors: str = ""
+    new_mirrors: Annotated[str, SPARSE] = ""
     """The modules that get a new mirror on this server, one a line."""
-    has_new_timing: bool = False
+    has_new_timing: Annotated[bool, SPARSE] = False
     """Releases before 0.4.0 could not read the revision's timing. They refuse this field, which tells them apart."""
 
 
@@ -95,7 +97,7 @@ class TakeBody(_WithFiles):
     """`first`: a module whose new mirror begins with this server's files."""
 
     revision: str
-    first: str = ""
+    first: Annotated[str, SPARSE] = ""
 
 
 @dataclass(frozen=True)

@@ -9,13 +9,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.net.codec import to_json
 from farmd.config.farm.values import TIMINGS, FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
+from farmd.daemon.changes.requests import LockBody, TakeBody
 from farmd.findings.catalogue.api import PEER_TOO_OLD
 from farmd.findings.catalogue.timing import TIMING_NEEDS_ALL, TIMING_NEEDS_UPGRADE
 from farmd.findings.finding import reworded
@@ -116,7 +119,7 @@ class ChangeRound:
         A server that takes the revision releases its lock itself. A lock that nobody releases runs out.
         """
         self._lock.release(self._new.rank)
-        question = {"revision": self._new.pack(), "based_on": list(self._new.rank), "ends": True}
+        question = to_json(LockBody(self._new.pack(), list(self._new.rank), ends=True))
         locked = [member for member in self._asked if member.id not in self.took]
         await asyncio.gather(*(self._ask(member, LOCK, question) for member in locked), return_exceptions=True)
 
@@ -127,7 +130,7 @@ class ChangeRound:
         changes, one wins.
         """
         agreed: set[NodeId] = set()
-        question = {"revision": self._new.pack(), "based_on": list(old.rank), "ends": False}
+        question = LockBody(self._new.pack(), list(old.rank), ends=False, has_new_timing=self._has_new_timing)
 
         async def ask(member: Member) -> None:
             with suppress(*_AWAY):
@@ -145,14 +148,12 @@ class ChangeRound:
                 raise answer
         return agreed
 
-    async def _ask_for_lock(self, member: Member, question: Mapping[str, Any]) -> None:
+    async def _ask_for_lock(self, member: Member, question: LockBody) -> None:
         # A server that has missed a module's removal cannot tell by itself that the module is new.
         if not self._alone and (names := new_mirrors(self._before, self._after, member)):
-            question = {**question, "new_mirrors": "\n".join(names)}
-        if self._has_new_timing:
-            question = {**question, "has_new_timing": True}
+            question = replace(question, new_mirrors="\n".join(names))
         try:
-            await self._ask(member, LOCK, question)
+            await self._ask(member, LOCK, to_json(question))
         except _AWAY:
             raise
         except FarmError as error:  # Add the server's name, so that people know where to fix it.
@@ -163,7 +164,7 @@ class ChangeRound:
     async def _give(self, member: Member, begins: str) -> str:
         """Why `member` has not taken the revision; "" if it has."""
         try:
-            await self._ask(member, TAKE, {"revision": self._new.pack()} | ({"first": begins} if begins else {}))
+            await self._ask(member, TAKE, to_json(TakeBody(self._new.pack(), begins)))
         except FarmError as error:
             return f"{member.name} went away" if isinstance(error, _AWAY) else f"on {member.name} {error.cause}"
         return ""

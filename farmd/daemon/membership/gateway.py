@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.calls import SetGateway
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
@@ -69,5 +70,5 @@ class GatewayMonitor(Controller):
         asked_ns = boot_ns()
         answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
         self._misses = self._misses + 1 if may_be_alone and not answers else 0
-        await self._engine.set_gateway(answers=answers, asked_ns=asked_ns)
+        await self._engine.call(SetGateway(answers, asked_ns))
         return StepResult(again_s=_EVERY_S)

@@ -19,6 +19,7 @@ from farmd import __version__
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import to_json
 from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, FarmConfig, Member
 from farmd.daemon.changes.coordinator import ChangeCoordinator
@@ -138,7 +139,7 @@ class ClusterAdmission(Controller):
     async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
         """Have all members call the new server: a firewall may let only some through. Silent members are skipped."""
         await self._call(address)
-        asked = [self._coordinator.ask(member, _REACH, {"address": address}) for member in others]
+        asked = [self._coordinator.ask(member, _REACH, to_json(ReachBody(address))) for member in others]
         for answer in await asyncio.gather(*asked, return_exceptions=True):
             if isinstance(answer, Refused):
                 raise answer

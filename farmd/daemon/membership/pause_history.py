@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import astuple
 from datetime import UTC, date, datetime, timedelta
 
 from farmd.cluster.engine.longest_pauses import SeenPauses
@@ -36,7 +37,7 @@ def _decode(text: str) -> PausesByDay:
 
 
 def _encode(days: PausesByDay) -> str:
-    return json.dumps({str(day): one for day, one in days.items()})
+    return json.dumps({str(day): astuple(one) for day, one in days.items()})
 
 
 def _longest(by_day_ns: Mapping[date, int]) -> PauseData:

@@ -17,6 +17,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import BadRequest, FarmError, PeerError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.waiting import in_loose_thread, is_set_within
+from farmd.cluster.engine.calls import TiebreakerVote
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import VOTE_WANTED
 from farmd.cluster.engine.settings.key_file import read_key_file
@@ -189,7 +190,7 @@ class ThirdVoteController(Controller):
     async def _serve(self, store: RegisterStore) -> None:
         """Get the vote for one engine. Returns when another engine has started."""
         voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
-        first = await self._engine.vote_intent()
+        first = await self._engine.call(TiebreakerVote())
         wanted = await self._asks(is_wanted=first.is_wanted)
         commands = voice.want(boot_ns(), wanted)
         while True:
@@ -201,7 +202,7 @@ class ThirdVoteController(Controller):
             wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
             await is_set_within(self._woken, wait_s)
             self._woken.clear()
-            now = await self._engine.vote_intent()
+            now = await self._engine.call(TiebreakerVote())
             if now.boot != first.boot:
                 return
             wanted = await self._asks(is_wanted=now.is_wanted)
@@ -220,7 +221,7 @@ class ThirdVoteController(Controller):
     async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
         """Carry out `command`, and return the commands that follow from the result."""
         if isinstance(command, GrantVote):
-            await self._engine.grant_vote(command.until_ns, self._config.third_vote)
+            await self._engine.call(TiebreakerVote(command.until_ns, self._config.third_vote))
             return []
         try:
             answer = await self._answer(store, command)

@@ -57,6 +57,11 @@ from farmd.findings.catalogue.module_commands import (
 from farmd.findings.finding import Finding, Severity, reworded
 from farmd.findings.legacy import agents_advice, has_own_failure, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
+from farmd.mirror.connection.agent_calls import (
+    GetAgentStatus,
+    IsReplaced,
+    RunVerb,
+)
 from farmd.mirror.datapath.copy_state import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
@@ -396,11 +401,11 @@ class Mirrors(Controller):
     async def command(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
         """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         try:
-            answer = await self._process(name).ask("order", within_s=_COMMAND_S, verb=verb, body=body)
+            answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
         except FarmError as error:
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise reworded(error, cause=cause, next_step=step) from error
-        return {"accepted": True, **answer["data"], "text": self._named(name, answer["data"].get("text", ""))}
+        return {"accepted": True, **answer, "text": self._named(name, answer.get("text", ""))}
 
     async def started(self, name: str) -> AgentStatus:
         """The agent's status. Waits for one that farmd is about to start: after a boot, a crash or `module add`."""
@@ -418,8 +423,7 @@ class Mirrors(Controller):
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
         """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""
-        said = await self._process(name).ask("is-replaced", within_s=_REGISTER_S, by_register=by_register)
-        return bool(said["data"])
+        return await IsReplaced(by_register).send(self._process(name).ask, within_s=_REGISTER_S)
 
     # ---- one mirror ----
 
@@ -427,7 +431,7 @@ class Mirrors(Controller):
         """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
         wanted, process = self._is_wanted(name), self._process(name)
         try:
-            status = (await process.ask("status", within_s=within_s))["data"]
+            status: Any = await GetAgentStatus().send(process.ask, within_s=within_s)
             status.setdefault("outdated", True)  # An agent of the previous release does not say it.
         except DaemonUnreachable:
             status = stopped_status(self.folder(name))

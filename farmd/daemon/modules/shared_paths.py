@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from starlette.requests import Request
 
@@ -47,7 +47,8 @@ from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
-from farmd.sync.gate import SyncGate, SyncStatus
+from farmd.sync import agent_calls as calls
+from farmd.sync.gate import SyncGate
 from farmd.sync.settings import SyncSettings
 
 UNIT = "farm-sync.service"
@@ -181,7 +182,7 @@ class SharedPaths(Controller):
         if not await asyncio.to_thread(os.path.exists, self._settings.socket):
             return StepResult(again_s=UNTIL_WOKEN)
         try:
-            await self._process.ask("end", within_s=_ANSWER_S)
+            await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)
         except FarmError:
             return StepResult(again_s=UNTIL_WOKEN)
         return StepResult()
@@ -199,13 +200,12 @@ class SharedPaths(Controller):
                 replace_file(self._file, text.encode())
 
     async def _ask_agent(self, members: Sequence[str]) -> None:
-        asked = self._process.ask("status", within_s=_ANSWER_S, members=members, away_ns=self._gate.away_ns)
-        said = cast(SyncStatus, await asked)
+        said = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
         self._gate.hear(said)
         self._is_ending = said["settings"] != self._settings.digest()
         self._is_ready = not self._is_ending
         if self._is_ending:
-            await self._process.ask("end", within_s=_ANSWER_S)  # It does so when it is idle.
+            await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)  # It does so when it is idle.
 
     def _on_agent(self, event: Message) -> None:
         if event["type"]:
@@ -243,12 +243,12 @@ class SharedPaths(Controller):
                 raise self._process.absence()
         return self._data()
 
-    async def _ask(self, what: str, **arguments: Any) -> Mapping[str, Any]:
+    async def _ask(self, call: calls.SyncAgentCall[Any]) -> Mapping[str, Any]:
         if not any(self._settings.holds(self._config.me.name, one) for one in self._settings.shared):
             raise NOTHING_IS_SHARED.error(me=self._config.me.name)
-        if what == "begin" and not self._is_ready:
+        if isinstance(call, calls.BeginSyncJob) and not self._is_ready:
             raise SYNC_AGENT_STARTING.error(me=self._config.me.name)
-        answer = await self._process.ask(what, within_s=_ANSWER_S * self._config.timing.slack, **arguments)
+        answer = await call.send(self._process.ask, within_s=_ANSWER_S * self._config.timing.slack)
         return {key: value for key, value in answer.items() if key != "n"}
 
     async def _begin(self, request: Request, body: SyncBody) -> Mapping[str, Any]:
@@ -257,18 +257,18 @@ class SharedPaths(Controller):
         for name, words, known in (("action", [body.action], _ACTIONS), ("accept", accept, _LOSSES)):
             if unknown := [word for word in words if word not in known]:
                 raise UNKNOWN_SYNC_WORD.error(name=name, word=repr(unknown[0]), known=known)
-        asked: Message = {"paths": [str(path) for path in body.paths or ()], "accept": accept, "note": body.note[:200]}
-        asked |= {"by": commanded_by() or "", "scan": body.scan, "version": body.version}
-        return await self._ask("begin", verb=body.action, request=asked)
+        paths = [str(path) for path in body.paths or ()]
+        asked = calls.SyncRequest(paths, accept, body.note[:200], commanded_by() or "", body.scan, body.version)
+        return await self._ask(calls.BeginSyncJob(body.action, asked))
 
     async def _job(self, request: Request) -> Mapping[str, Any]:
         """A job's steps after the first `after`. Waits up to a second for one."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
-        return await self._ask("job", job=request.path_params["job"], after=after)
+        return await self._ask(calls.GetSyncJob(request.path_params["job"], after))
 
     async def _history(self, request: Request) -> Mapping[str, Any]:
         """The versions that this node can go back to."""
-        return await self._ask("history")
+        return await self._ask(calls.GetSyncHistory())
 
 
 def _gated_groups(config: FarmConfig) -> frozenset[int]:

@@ -12,6 +12,7 @@ from time import monotonic
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.waiting import readable
+from farmd.cluster.engine.calls import AnnounceVips
 from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, open_wire
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
@@ -110,7 +111,7 @@ class AddressConflicts(Controller):
                 # contradicted it, neighbours would be sent back to an address that does not reach that peer.
                 may_be_a_move = all(mac == self._spare_mac for _, mac in found)
                 with suppress(FarmError):
-                    await self._engine.contradict(spokesman_only=may_be_a_move)
+                    await self._engine.call(AnnounceVips(is_claimed=True, spokesman_only=may_be_a_move))
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             if config.delivery is not Delivery.DIRECTED:
                 await self._name_rivals(self._believe(found))

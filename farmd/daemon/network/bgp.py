@@ -11,6 +11,7 @@ from time import monotonic
 from farmd.base.errors import FarmError, KernelError, reason
 from farmd.base.phrases import some_of
 from farmd.base.waiting import in_loose_thread
+from farmd.cluster.engine.calls import Pulse
 from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.bgp import routing_findings, to_announce
@@ -62,7 +63,7 @@ class BgpAnnouncer(Controller):
             return StepResult([BGP_CANNOT_ANNOUNCE(me=config.me.name, cause=cause)])
         self._emit_vips("bgp.announced", "announces", needs.keys() - before)
         self._emit_vips("bgp.withdrawn", "withdraws", before - needs.keys())
-        await self._engine.set_announced(needs)
+        await self._engine.call(Pulse({str(vip): groups for vip, groups in needs.items()}))
         if config.delivery is Delivery.EXTERNAL and report.view is not None and config.me.id in report.view.drained:
             await self._end_stranded(before - needs.keys(), needs)
         else:

@@ -14,6 +14,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted
 from farmd.base.waiting import to_next
+from farmd.cluster.engine.calls import ForgetHeld, SetConnections
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import EventType
@@ -299,13 +300,13 @@ class SocketCensus(Controller):
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
-            await self._engine.set_connections(census.established, census.held, ballot)
+            await self._engine.call(SetConnections(census.established, census.held, ballot))
         empty = census.forgettable
         for _ in range(_RECOUNTS):
             if any(empty):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
-            await self._engine.forget_held(empty, ballot)
+            await self._engine.call(ForgetHeld(list(empty), ballot))
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
         return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))

@@ -18,6 +18,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.cluster.engine.calls import AnnounceVips, SetHost
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.address_conflicts import AddressConflicts
 from farmd.daemon.network.forwarding import ForwardingProbes
@@ -316,7 +317,7 @@ class HostController(Controller):
         # An interface that has appeared just now is handled by the next check.
         self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
-            await self._engine.announce()  # Neighbours may have cached an old MAC address for the VIPs.
+            await self._engine.call(AnnounceVips())  # Neighbours may have cached an old MAC address for the VIPs.
         return True
 
     def _set_up(self, picture: HostPicture) -> list[str]:
@@ -350,7 +351,7 @@ class HostController(Controller):
         if serves and self._engine_knows:
             return
         self._engine_knows = False
-        await self._engine.set_host(serves=serves)
+        await self._engine.call(SetHost(serves))
         self._engine_knows = serves
 
     async def _gives_way(self) -> bool:

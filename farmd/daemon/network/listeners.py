@@ -10,6 +10,7 @@ from pathlib import Path
 from time import monotonic
 
 from farmd.base.net.tcp_probe import refusal
+from farmd.cluster.engine.calls import SetSilent
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.health import silence, unserved
@@ -125,7 +126,7 @@ class UnservedRules:
                 if has_clients(rule) or rule.group in gone or self._gets_clients_soon(report, rule)
             }
             if known - report.missing.keys():  # Do not wait for a client: at night none may come.
-                await self._engine.set_silent(known)
+                await self._engine.call(SetSilent(sorted(known)))
                 report = await self._engine.report()
             missing = report.missing
         self.led = tuple(rule for rule in without_socket if rule not in empty)

@@ -16,6 +16,7 @@ from ipaddress import IPv4Interface, IPv6Interface
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, KernelError
+from farmd.cluster.engine.calls import SetUnanswered
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.probe_peers import MOST_PROBES, ProbePeer, ProbePeers, probe_of
@@ -229,7 +230,7 @@ class ServiceProbes(Controller):
         if time.monotonic() - self._began_s < _INHERITED_S * self._config.timing.slack:
             rules |= self._inherited
         if rules != report.unanswered:
-            await self._engine.set_unanswered(rules)
+            await self._engine.call(SetUnanswered(sorted(rules)))
 
     def _findings(self, away: Collection[int], others: Sequence[ProbePeer]) -> Iterator[Finding]:
         """A router that answers no node may ignore such questions. `AnswerWatch` tells if the kernel misses it, too."""

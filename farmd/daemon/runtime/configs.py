@@ -14,12 +14,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
+from farmd.cluster.engine.calls import OfferConfigs, WithdrawOffer
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.late_undo import LATE_NS
 from farmd.cluster.engine.settings.fingerprint import fingerprint
@@ -103,18 +104,14 @@ class LocalConfigs:
         """Whether this server has taken an undo so long ago that it should be in force, and it is not."""
         return self.waits and self.undo is not None and self.undo.is_installed and now_ns > self.undo.due_ns + _STUCK_NS
 
-    def offer(self, *, newest: bool = True) -> dict[str, Any]:
+    def offer(self, *, newest: bool = True) -> OfferConfigs:
         """The configurations and keys to offer to a running engine. `newest=False`: only the current configuration."""
         known = [self.newest] * newest + [self.current] * (self.waits or not newest)
-        offer: dict[str, Any] = {
-            "terms": [one.engine_config.encode() for one in known],
-            "keys": self.newest.ring.render(),
-        }
+        due_ns = None
         if self.undo is not None and not self.undo.is_installed and self.newest.config.me.role is Role.NODE:
-            offer["undo_due_ns"] = self.undo.due_ns  # See `late_undo`. A witness has no clients to give away.
-        if self.undo is not None and self.undo.is_installed:
-            offer["undo"] = True
-        return offer
+            due_ns = self.undo.due_ns  # A witness has no clients to give away.
+        is_undo = self.undo is not None and self.undo.is_installed
+        return OfferConfigs([one.engine_config for one in known], self.newest.ring.render(), due_ns, is_undo)
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:
@@ -130,7 +127,7 @@ async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> Config
             return None
         listener = asyncio.create_task(link.listen(on_event))
         try:
-            return ConfigId((await link.ask("withdraw"))["file"]) or None
+            return await WithdrawOffer().send(link.ask) or None
         finally:
             link.close()
             await listener

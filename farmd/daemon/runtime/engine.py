@@ -24,12 +24,14 @@ from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOu
 from farmd.base.net.rpc import Line
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import is_set_within
+from farmd.cluster.engine import calls
 from farmd.cluster.engine.config_store import KeyedConfig
-from farmd.cluster.engine.report import EngineReport, decode_report
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.succession import LOAD_S
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
+from farmd.cluster.protocol.values.requests import Leave
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import EmitEvent
@@ -175,7 +177,7 @@ class EngineSupervisor(EngineClient):
         """Write the voter set if the engine waits for that. Meanwhile the engine serves by its present view."""
         async with self._disk:
             with suppress(FarmError):  # The engine is gone; the next one asks again.
-                while (text := (await self.ask("unwritten"))["roll"]) is not None:
+                while (text := await self.call(calls.GetUnwritten())) is not None:
                     try:
                         await self._write_voter_set(text)
                     except (OSError, RuntimeError):  # Out of descriptors or threads.
@@ -198,7 +200,7 @@ class EngineSupervisor(EngineClient):
             # No older set is on disk, so a restart would begin as this start did. Serving matters more than saving.
             self._emit("voters.not-kept", f"the list of voters is kept in memory only: {reason(error)}")
         self._not_kept = ""
-        await self.ask("written", roll=text)
+        await self.call(calls.ConfirmWritten(text))
 
     async def go_on_alone(self) -> None:
         """Make this node the only voter: the other voters are lost.
@@ -225,7 +227,7 @@ class EngineSupervisor(EngineClient):
                 text = voter_set_text(voter_set_of_one(me.id, latest))
                 await asyncio.to_thread(self._configs.store.write_voter_set, text)
             if serves:
-                await link.ask("written", roll=text)
+                await calls.ConfirmWritten(text).send(link.ask)
                 return
         self._ended_by_command = link
         link.end()
@@ -240,10 +242,10 @@ class EngineSupervisor(EngineClient):
         """Offer the present farm.toml to the engine. If the engine cannot use it, it serves on with the old one."""
         link = link or await self._running()
         try:
-            await link.ask("offer", **self._configs.offer())
+            await self._configs.offer().send(link.ask)
         except KernelError as error:
             self._emit("config.refused", f"farm.toml cannot come into force: {error}")
-            await link.ask("offer", **self._configs.offer(newest=False))
+            await self._configs.offer(newest=False).send(link.ask)
 
     def _go_back(self) -> None:
         """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
@@ -258,14 +260,14 @@ class EngineSupervisor(EngineClient):
     async def _take_over(self, link: Line) -> bool:
         """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
         try:
-            answer = await link.ask("report")
-            report = decode_report(answer["report"])
+            answer = await calls.GetReport().send(link.ask)
+            report = answer.report
             reason = "the engine runs with another configuration"
             if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
                 reason = "the new farm waits for a server that farm.toml no longer names"
             elif report.fingerprint == fingerprint(self._configs.newest.config):
                 if not self._maps_are_new:
-                    if await self._renew(link, answer.get("version")):
+                    if await self._renew(link, answer.version):
                         return False
                     await self._instruct(link)
                     return True
@@ -283,7 +285,7 @@ class EngineSupervisor(EngineClient):
         self._is_first_engine = False
         self._emit("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
         with suppress(FarmError):
-            await link.ask("request", kind="leave")
+            await calls.RequestView(Leave()).send(link.ask)
         if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S * self._config.timing.slack):
             link.end()
             await link.lost.wait()
@@ -305,8 +307,8 @@ class EngineSupervisor(EngineClient):
 
     async def _send_places(self, link: Line) -> None:
         if self._config.filters:
-            vips, mac = [str(vip) for vip in self._config.shared_vips], self._config.shared_mac or b""
-            await link.ask("service", vips=vips, interfaces=self._config.interfaces, mac=mac.hex(), reads_ttl=True)
+            mac = self._config.shared_mac or b""
+            await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
         """Have an engine of another release succeeded. False: it serves on, for it is ours, or no heir took over."""
@@ -319,7 +321,7 @@ class EngineSupervisor(EngineClient):
         """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
         self._link = link  # The old engine answers until the new engine has taken its place.
         try:
-            await link.ask("hand-over", within_s=2 * LOAD_S, path=os.environ.get("PYTHONPATH", ""))
+            await calls.StartSuccessor(os.environ.get("PYTHONPATH", "")).send(link.ask, within_s=2 * LOAD_S)
         except DaemonUnreachable:
             await reap(link.pid)
             self._maps_are_new = False
@@ -343,4 +345,4 @@ def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
 
 
 async def _report(link: Line) -> EngineReport:
-    return decode_report((await link.ask("report"))["report"])
+    return (await calls.GetReport().send(link.ask)).report

@@ -6,19 +6,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import struct
 from collections.abc import Callable
 
 from farmd.base.errors import reason
 from farmd.base.net.rpc_format import Message
+from farmd.channel.framing import HEADER_BYTES, Framing
 
-_LENGTH = struct.Struct("<I")
 MAX_BYTES = 256 * 1024
 """The longest message."""
+_FRAMING = Framing("little", MAX_BYTES)
 MESSAGE_NAME = "agent_message"
 """The key under which a message between the two agents has its name, such as "announce".
 
-The name selects the handler in `MirrorPeer.handlers`. `farmd.mirror.node.replication.secondary` lists all names.
+The name selects the handler in `MirrorPeer.handlers`. `farmd.mirror.node.peer_messages` declares them all.
 Messages of the core have the key "core" instead.
 """
 
@@ -36,7 +36,7 @@ class Control:
         """Send a message, after all earlier ones. If the connection breaks, `listen` reports it."""
         if self.lost is None:
             data = json.dumps(message, separators=(",", ":")).encode()
-            self._writer.write(_LENGTH.pack(len(data)) + data)
+            self._writer.write(_FRAMING.frame(data))
 
     async def listen(self, on_message: Callable[[Message], None]) -> str:
         """Hand the peer's messages to `on_message` until the connection ends. Returns why it ended."""
@@ -44,9 +44,7 @@ class Control:
         try:
             while True:
                 async with asyncio.timeout(self._timeout_s):
-                    length = _LENGTH.unpack(await self._reader.readexactly(_LENGTH.size))[0]
-                    if length > MAX_BYTES:
-                        raise ValueError(f"a message of {length} bytes")
+                    length = _FRAMING.length(await self._reader.readexactly(HEADER_BYTES))
                     data = await self._reader.readexactly(length)
                 if length:
                     on_message(json.loads(data))
@@ -76,5 +74,5 @@ class Control:
 
     async def _beat(self) -> None:
         while self.lost is None:
-            self._writer.write(_LENGTH.pack(0))
+            self._writer.write(_FRAMING.frame(b""))
             await asyncio.sleep(self._timeout_s / 5)

@@ -33,7 +33,7 @@ from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
 from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
 from farmd.mirror.protocol import events as on
-from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode, encode
+from farmd.mirror.protocol.messages import Hello, MirrorMessage, decode
 
 _GREETING = struct.Struct("<8sBB6x16sQ")
 _MAGIC = b"FARMMIR1"
@@ -103,7 +103,7 @@ class MirrorPeer:
 
     def say_from_core(self, message: MirrorMessage) -> None:
         """Send a message of the core."""
-        self.say({"core": encode(message)})
+        self.say({"core": message.encode()})
 
     def drop(self, why: str) -> None:
         """Close the control connection, if there is one: the peer is lost."""

@@ -13,11 +13,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 from farmd.base.errors import FarmError
 from farmd.base.files import selinux
 from farmd.base.files.handles import scoped, through
+from farmd.base.net.codec import SPARSE
 from farmd.findings.catalogue.agent import STREAM_TLS_FAILED
 from farmd.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NOT_MOUNTED
 from farmd.findings.catalogue.replica import DATA_PATH_CALL_FAILED
@@ -110,11 +111,11 @@ class MountSettings:
     binds: tuple[tuple[str, Path], ...] = ()
     """For each directory: its name in the mounted tree ("" if it is the only one), and where programs see it."""
     excluded: tuple[str, ...] = ()
-    workers: int = 8
+    workers: Annotated[int, SPARSE] = 8
     ack: AckMode = AckMode.STRICT
     state: MountState = MountState.ALONE
     peer_ms: int = 10_000
-    lag_bytes: int = 64 << 20
+    lag_bytes: Annotated[int, SPARSE] = 64 << 20
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,14 @@ from farmd.findings.catalogue.api import NOT_A_LOSS, NOT_A_RATE
 from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR_COMMAND
 from farmd.findings.catalogue.roles import REPLICA_STALE
 from farmd.findings.finding import reworded
-from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.agent_calls import (
+    GetAgentStatus,
+    IsReplaced,
+    MirrorAgentCall,
+    PauseReplica,
+    RunVerb,
+    TakeWrites,
+)
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node import changing
@@ -35,6 +42,7 @@ from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.local.absence import last_write_s
 from farmd.mirror.node.local.disk import refuse_read_only, why_shut_down
 from farmd.mirror.node.monitors.programs import who_uses
+from farmd.mirror.node.peer_messages import AskHandover, AskHandoverIfIdle, TakesOver
 from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_S
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote, ResyncRequest, Stop
@@ -66,27 +74,25 @@ class AgentCalls:
         self._packing: asyncio.Task[None] | None = None
         self._searches: dict[Generation, asyncio.Future[float | None]] = {}
         """The search for the last write in this copy, by the stale generation for which it was made."""
-        agent.peer.handlers |= dict.fromkeys(_HANDOVER_REQUESTS.values(), self._on_handover_request)
+        agent.peer.handlers |= AskHandover.handled_by(self._on_handover_request)
+        agent.peer.handlers |= AskHandoverIfIdle.handled_by(self._on_handover_request)
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        """Answer `status` or `is-replaced`, or carry out a request (the call `order`, with `verb`, `body`).
-
-        On a secondary, `pause` pauses the stream for `ms` milliseconds, and `written` reports where the stream has
-        changed the files. Only `trial`, the test start of an application, makes these two calls. Raises FarmError.
-        """
-        if what == "status":
-            return {"data": {**await agent_status(self._agent), **self._packing_status()}}
-        if what == "is-replaced":
-            return {"data": await (self._has_peer_claimed() if arguments.get("by_register") else self._is_replaced())}
-        if what == "order":
-            # `by_itself`: farmd gave the request for a module. That request never expires: a late failover still helps.
-            until_s = math.inf if arguments["body"].get("by_itself") else time.monotonic() + REQUEST_S
-            return {"data": await self._carry_out(arguments["verb"], arguments["body"], until_s)}
-        if what == "pause":
-            await self._agent.secondary.pause(int(arguments["ms"]))
-            return {}
-        if what == "written":
-            return {"data": await self._agent.secondary.written()}
+        """Answer a `MirrorAgentCall`. Raises FarmError."""
+        match call := MirrorAgentCall[Any].decode(arguments, what):
+            case GetAgentStatus():
+                return call.reply({**await agent_status(self._agent), **self._packing_status()})
+            case IsReplaced():
+                return call.reply(await (self._has_peer_claimed() if call.by_register else self._is_replaced()))
+            case RunVerb(verb, body):
+                # `by_itself`: farmd gave the request for a module. It never expires: a late failover still helps.
+                until_s = math.inf if body.get("by_itself") else time.monotonic() + REQUEST_S
+                return call.reply(await self._carry_out(verb, body, until_s))
+            case PauseReplica():
+                await self._agent.secondary.pause(call.ms)
+                return {}
+            case TakeWrites():
+                return call.reply(await self._agent.secondary.written())
         raise UNKNOWN_CALL.error(what=repr(what))
 
     async def _is_replaced(self) -> bool:
@@ -108,8 +114,8 @@ class AgentCalls:
         register = await agent.arbiter.read()
         return register.generation.epoch > agent.core.record.generation.epoch and register.holder != agent.config.node
 
-    def _on_handover_request(self, question: Message) -> None:
-        self._tasks.start(self._hand_over(force=question[MESSAGE_NAME] == "asks"))
+    def _on_handover_request(self, question: AskHandover | AskHandoverIfIdle) -> None:
+        self._tasks.start(self._hand_over(force=isinstance(question, AskHandover)))
 
     async def _hand_over(self, *, force: bool) -> None:
         """Hand over at the peer's request.
@@ -135,7 +141,7 @@ class AgentCalls:
         if verb == "resync" and "rate_bytes_s" in body:
             return await self._limit(body["rate_bytes_s"])
         if verb == "peer-gone":
-            self._agent.peer.say({MESSAGE_NAME: "takes-over"})
+            self._agent.peer.say(TakesOver().encode())
             self._agent.peer.drop("the farm no longer hears the peer's server")
             return {"text": _DONE[verb]}
         if verb == "application-ended":
@@ -147,7 +153,7 @@ class AgentCalls:
             await self._agent.failover.refuse_swap()
             return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:
-            self._agent.peer.say({MESSAGE_NAME: _HANDOVER_REQUESTS[verb]})
+            self._agent.peer.say(_HANDOVER_REQUESTS[verb].encode())
             return {"text": _DONE[verb]}
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
@@ -343,7 +349,7 @@ class AgentCalls:
             raise DIRECTORY_IN_USE.error(verb=verb, cause=cause)
 
 
-_HANDOVER_REQUESTS = {"ask": "asks", "ask-if-idle": "asks-if-idle"}
+_HANDOVER_REQUESTS = {"ask": AskHandover(), "ask-if-idle": AskHandoverIfIdle()}
 """For each of these requests, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
 _GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"

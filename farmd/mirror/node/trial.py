@@ -40,6 +40,10 @@ from farmd.findings.catalogue.agent import (
     STANDBY_TEST_ABORTED,
     STANDBY_TEST_INTERRUPTED,
 )
+from farmd.mirror.connection.agent_calls import (
+    PauseReplica,
+    TakeWrites,
+)
 from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.image import loop_on
@@ -137,12 +141,12 @@ class _WrittenPieces:
     async def fetch(self) -> None:
         """Get the written pieces from the agent for the clone. Call this before each round. Raises FarmError."""
         while isinstance(self._clone, ImageClone) and not self._clone.shares:
-            answer = (await self._line.ask("written"))["data"]
-            if self._writers_begun not in (None, answer["turn"]):
+            answer = await TakeWrites().send(self._line.ask)
+            if self._writers_begun not in (None, answer.turn):
                 raise CLONE_CHANGED.error()
-            self._writers_begun = answer["turn"]
-            self._clone.written.update(answer["pieces"])
-            if len(answer["pieces"]) < MOST_PIECES:
+            self._writers_begun = answer.turn
+            self._clone.written.update(answer.pieces)
+            if len(answer.pieces) < MOST_PIECES:
                 return
 
 
@@ -163,11 +167,11 @@ async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
                 break
         for _ in range(_MOST_PAUSES):
             began_s = time.monotonic()
-            await line.ask("pause", ms=int(_PAUSE_S * 1000))
+            await PauseReplica(ms=int(_PAUSE_S * 1000)).send(line.ask)
             await pieces.fetch()
             await _round(clones, _LAST_NICE)
             took_s = time.monotonic() - began_s
-            await line.ask("pause", ms=0)
+            await PauseReplica(ms=0).send(line.ask)
             if took_s < _PAUSE_S:
                 return round(took_s * 1000)
     finally:

@@ -7,10 +7,7 @@ answers in a resync. This module has nothing to do with the data path's *workers
 
 FD is one end of a socket pair; the agent has the other end. Commands, answers and events are the lines of
 `farmd.base.net.rpc_format`. Some commands bring descriptors. If the agent closes its end, the child unmounts by force
-and exits.
-
-An agent keeps running when farmd is upgraded. Children that it starts afterwards are of a newer version. So commands
-and events only grow: no field goes away or changes its meaning, and a new one has a default.
+and exits. `farmd.mirror.node.local.worker_calls` declares them all.
 """
 
 from __future__ import annotations
@@ -27,6 +24,7 @@ import threading
 import traceback
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from farmd.base import libc
 from farmd.base.errors import FarmError
@@ -34,6 +32,7 @@ from farmd.base.net.rpc_format import Message, answer_line, event_line
 from farmd.findings.catalogue.replica import DATA_PATH_FAILED, SEE_LOG
 from farmd.mirror.node.local.mounting import Mounting
 from farmd.mirror.node.local.receiving import Receiving
+from farmd.mirror.node.local.worker_calls import MountingCall, ReceivingCall, WorkerEvent
 from farmd.trees.native import library
 
 _NAME = "the mirror's child process"
@@ -49,7 +48,6 @@ class ChildLoop:
     def __init__(self, control: socket.socket) -> None:
         self._control, self._lock = control, threading.Lock()
         self._mounting, self._receiving = Mounting(self._report), Receiving(self._report)
-        self._commands = self._mounting.commands | self._receiving.commands
 
     def run(self) -> None:
         """Carry out commands until the agent is gone."""
@@ -77,7 +75,11 @@ class ChildLoop:
 
     def _carry_out(self, command: Message, fds: list[int]) -> Message | FarmError:
         try:
-            return self._commands[command["ask"]](command, fds) or {}
+            if mounting := MountingCall[Any].decode(command):
+                return self._mounting.answer(mounting, fds)
+            if receiving := ReceivingCall[Any].decode(command):
+                return self._receiving.answer(receiving, fds)
+            raise KeyError(command["ask"])
         except FarmError as error:
             return error
         except (LookupError, ValueError, OSError) as error:
@@ -86,8 +88,8 @@ class ChildLoop:
             for fd in fds:
                 os.close(fd)
 
-    def _report(self, event: Message) -> None:
-        self._send(event_line(event))
+    def _report(self, event: WorkerEvent) -> None:
+        self._send(event_line(event.encode()))
 
     def _send(self, line: bytes) -> None:
         with self._lock, contextlib.suppress(BrokenPipeError, ConnectionResetError):

@@ -2,18 +2,17 @@
 """The messages between the two nodes of a mirror. On the wire each one is JSON.
 
 They keep their order, but may overtake data, which has another connection: see `commands.SendToPeer`.
-
-The two nodes are upgraded one after the other, so a message may gain fields but never lose any. A new field has a
-default, and an older release ignores it.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
-from farmd.model.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
+from farmd.base.net.codec import WireForm, from_json, to_json
+from farmd.base.net.declared import Declared
+from farmd.model.generation import MAX_HISTORY, Cause, Generation, History, HistoryEntry
 from farmd.model.nodes import NodeId
 
 RESTORED_GAP = 2
@@ -30,14 +29,42 @@ class Plan(StrEnum):
     """By comparing everything: the logs do not cover the differences between these two copies."""
 
 
-@dataclass(frozen=True, slots=True)
-class Hello:
+def _unsigned(value: object, bits: int) -> int:
+    if type(value) is not int or not 0 <= value < 1 << bits:
+        raise ValueError(f"{value!r} is not a number of {bits} bits")
+    return value
+
+
+def _read_history(rows: Any) -> History:
+    if len(rows) > MAX_HISTORY:
+        raise ValueError(f"a history of {len(rows)} generations")
+    return tuple(HistoryEntry(*from_json(_HISTORY_ROW, row, is_strict=True)) for row in rows)
+
+
+def _write_history(history: History) -> list[Any]:
+    return [to_json((one.generation, one.node, one.at_s, one.cause), _HISTORY_ROW) for one in history]
+
+
+_Generation = Annotated[
+    Generation, WireForm(lambda one: [one.epoch, one.tag], lambda row: Generation(*(_unsigned(one, 64) for one in row)))
+]
+_HISTORY_ROW: Any = tuple[_Generation, NodeId, int, Cause]
+_History = Annotated[History, WireForm(_write_history, _read_history)]
+
+
+class CoreMessage(Declared):
+    """A message from one node's core to the other's."""
+
+    IS_STRICT = True
+
+
+class Hello(CoreMessage, name="hello"):
     """A node's role and the state of its copy. The node sends it on each new connection, and when a field changes."""
 
     mirror: bytes
     node: NodeId
-    generation: Generation
-    history: History
+    generation: _Generation
+    history: _History
     consistent: bool
     """The copy has the mirror's data as they were at one moment, which may be long ago."""
     primary: bool
@@ -47,7 +74,7 @@ class Hello:
     """The node's activity log names everything in which its copy may differ."""
     full: bool = False
     """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
-    tally: int = 0
+    tally: Annotated[int, WireForm(int, partial(_unsigned, bits=63))] = 0
     """See the module `tally`."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
@@ -59,136 +86,55 @@ class Hello:
         return self.tally + RESTORED_GAP <= other.tally
 
 
-@dataclass(frozen=True, slots=True)
-class BecomeTarget:
+class BecomeTarget(CoreMessage, name="become_target"):
     """From the primary. The target records that its copy is half-synced, then answers `TargetReady`."""
 
-    generation: Generation
+    generation: _Generation
     plan: Plan
-    base: Generation
+    base: _Generation
     """The generation that the target's copy has until `Done`. With `Plan.COMPARE` it is a temporary generation."""
 
 
-@dataclass(frozen=True, slots=True)
-class TargetReady:
+class TargetReady(CoreMessage, name="target_ready"):
     """From the target: begin the resync."""
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(CoreMessage, name="done"):
     """From the primary: everything is sent. From now on, operations wait for the peer as `AckMode` says.
 
     A secondary in sync gets it, too: when the primary has begun a new generation, or has found the register lost.
     """
 
-    generation: Generation
-    history: History
+    generation: _Generation
+    history: _History
 
 
-@dataclass(frozen=True, slots=True)
-class Consistent:
+class Consistent(CoreMessage, name="consistent"):
     """From the target: everything is durable here, and I may be promoted with `generation`."""
 
-    generation: Generation
+    generation: _Generation
 
 
-@dataclass(frozen=True, slots=True)
-class Resigned:
+class Resigned(CoreMessage, name="resigned"):
     """From the primary: I am not primary any more. `handover`: take over.
 
     The primary sends this message after a checkpoint, so the peer has all that was acknowledged. A primary whose disk
     has failed or hangs sends it without a checkpoint: then the peer has only what the `AckMode` promises.
     """
 
-    generation: Generation
+    generation: _Generation
     handover: bool
 
 
 MirrorMessage = Hello | BecomeTarget | TargetReady | Done | Consistent | Resigned
-_TYPES: dict[str, type[MirrorMessage]] = {
-    "hello": Hello,
-    "become_target": BecomeTarget,
-    "target_ready": TargetReady,
-    "done": Done,
-    "consistent": Consistent,
-    "resigned": Resigned,
-}
-_TYPE_NAMES = {kind: name for name, kind in _TYPES.items()}
-
-
-def encode(message: MirrorMessage) -> dict[str, object]:
-    """The message, ready for JSON."""
-    fields = {name: _plain(getattr(message, name)) for name in message.__dataclass_fields__}
-    return {"type": _TYPE_NAMES[type(message)], **fields}
 
 
 def decode(said: Any) -> MirrorMessage:
     """Read a peer's message from its JSON. Ignores unknown fields. Raises ValueError if the message is invalid."""
     try:
-        fields = dict(said)
-        kind = _TYPES[fields.pop("type")]
-        return kind(**{name: _READERS[name](fields[name]) for name in kind.__dataclass_fields__ if name in fields})
+        message = CoreMessage.decode(said)
     except (KeyError, TypeError) as error:
         raise ValueError(f"not a message: {error!r}") from error
-
-
-def _plain(value: object) -> object:
-    if isinstance(value, Generation):
-        return [value.epoch, value.tag]
-    if isinstance(value, bytes):
-        return value.hex()
-    if isinstance(value, tuple):
-        return [[_plain(entry.generation), entry.node, entry.at_s, entry.cause] for entry in value]
-    return value
-
-
-def _generation(value: Any) -> Generation:
-    epoch, tag = value
-    if not all(type(one) is int and 0 <= one < 1 << 64 for one in (epoch, tag)):
-        raise ValueError(f"{value!r} is not a generation")
-    return Generation(epoch, tag) if epoch or tag else BLANK
-
-
-def _history(value: Any) -> History:
-    if len(value) > MAX_HISTORY:
-        raise ValueError(f"a history of {len(value)} generations")
-    return tuple(
-        HistoryEntry(_generation(one), NodeId(_int(node)), _int(at_s), Cause(cause)) for one, node, at_s, cause in value
-    )
-
-
-def _int(value: Any) -> int:
-    if type(value) is not int:
-        raise ValueError(f"{value!r} is not a number")
-    return value
-
-
-def _tally(value: Any) -> int:
-    if not 0 <= _int(value) < 1 << 63:
-        raise ValueError(f"{value!r} is not a tally")
-    return int(value)
-
-
-def _bool(value: Any) -> bool:
-    if type(value) is not bool:
-        raise ValueError(f"{value!r} is neither true nor false")
-    return value
-
-
-_READERS: dict[str, Any] = {
-    "mirror": bytes.fromhex,
-    "node": lambda value: NodeId(_int(value)),
-    "generation": _generation,
-    "base": _generation,
-    "history": _history,
-    "plan": Plan,
-    "consistent": _bool,
-    "primary": _bool,
-    "claiming": _bool,
-    "log_usable": _bool,
-    "handover": _bool,
-    "full": _bool,
-    "tally": _tally,
-    "hangs": _bool,
-    "touched": _bool,
-}
+    if not isinstance(message, MirrorMessage):
+        raise ValueError(f"not a message: {said['type']!r}")
+    return message

@@ -8,7 +8,7 @@ import itertools
 import socket
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from farmd.channel.keys import Keys
 from farmd.channel.tls import pumped
@@ -71,12 +71,6 @@ def _first_findings(findings: Iterator[Difference]) -> Iterator[Difference]:
         if room < 0:
             return
         yield one
-
-
-def findings_in_parts(ended: ChecksumPass) -> Iterator[list[list[Any]]]:
-    """The target's findings, ready for JSON, in parts that fit a message."""
-    for some in in_parts(ended.found, lambda one: one.path):
-        yield [[int(one.kind), one.path.hex(), one.error] for one in some]
 
 
 def in_parts(items: Iterable[_Item], path_of: Callable[[_Item], bytes]) -> Iterator[list[_Item]]:

@@ -14,7 +14,8 @@ from scapy.layers.inet import ICMP, IP, TCP, UDP, IPerror
 from scapy.layers.inet6 import ICMPv6EchoRequest, IPerror6, IPv6, IPv6ExtHdrFragment
 from scapy.layers.l2 import Ether
 
-from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
+from farmd.base.net.codec import from_json, to_json
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.seen import Seen
@@ -56,13 +57,13 @@ def connection(vport: int, client: Address, cport: int, state: SocketState = Soc
 def test_a_report_survives_its_json_form() -> None:
     report = farms.report(farms.view(drained=frozenset({NodeId(2)})))
 
-    assert report == decode_report(json.loads(json.dumps(encode_report(report))))
+    assert report == from_json(EngineReport, json.loads(json.dumps(to_json(report))))
 
 
 def test_a_report_without_a_view_survives_too() -> None:
     report = farms.report(None)
 
-    assert report == decode_report(json.loads(json.dumps(encode_report(report))))
+    assert report == from_json(EngineReport, json.loads(json.dumps(to_json(report))))
 
 
 def test_status_shows_shares_that_add_up() -> None:
@@ -272,7 +273,7 @@ def test_a_farm_that_never_was_names_the_servers_that_it_needs_once() -> None:
 
 def test_status_names_a_lost_lease_and_missing_peers() -> None:
     report = farms.report(farms.view(), deadline_ns=0)
-    lonely = decode_report({**encode_report(report), "peers": encode_report(report)["peers"][:1]})
+    lonely = from_json(EngineReport, {**to_json(report), "peers": to_json(report)["peers"][:1]})
 
     status = farm_status(farms.config(), lonely, NOW_NS, LocalFacts(()))
 
@@ -349,7 +350,7 @@ def test_who_waits_to_be_let_in_is_not_told_to_serve_alone() -> None:
     serving = tuple(replace(peer, leased=peer.id != farms.NODES[0]) for peer in report.peers)
 
     def step(report: EngineReport) -> str:
-        report = decode_report(encode_report(report))
+        report = from_json(EngineReport, to_json(report))
         shown = farm_status(farms.config(), report, NOW_NS, LocalFacts(()))["problems"]
         return next(one["next_step"] for one in shown if "has no lease" in one["text"])
 

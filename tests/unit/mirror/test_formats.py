@@ -35,7 +35,6 @@ from farmd.mirror.protocol.messages import (
     Resigned,
     TargetReady,
     decode,
-    encode,
 )
 from farmd.mirror.protocol.record import MAX_BASES, SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 from farmd.mirror.resync.round import SMALL_BYTES
@@ -227,12 +226,12 @@ MESSAGES = st.one_of(
 
 @given(MESSAGES)
 def test_a_message_is_read_as_it_was_said(message: object) -> None:
-    assert decode(json.loads(json.dumps(encode(message)))) == message  # type: ignore[arg-type]
+    assert decode(json.loads(json.dumps(message.encode()))) == message  # type: ignore[arg-type]
 
 
 @given(MESSAGES)
 def test_a_message_of_the_next_release_is_read_as_far_as_it_is_known(message: MirrorMessage) -> None:
-    assert decode(encode(message) | {"more": 1}) == message
+    assert decode(message.encode() | {"more": 1}) == message
 
 
 def test_the_wire_keeps_the_names_that_older_releases_know() -> None:
@@ -240,8 +239,8 @@ def test_the_wire_keeps_the_names_that_older_releases_know() -> None:
         MIRROR, NodeId(3), Generation(1, 1), (), consistent=True, primary=False, claiming=False, log_usable=True
     )
 
-    assert encode(hello)["consistent"] is True
-    assert encode(Consistent(hello.generation))["type"] == "consistent"
+    assert hello.encode()["consistent"] is True
+    assert Consistent(hello.generation).encode()["type"] == "consistent"
     assert [kind.wire_name for kind in ConnectionKind] == ["control", "stream", "checksum_pass", "log_resync"]
 
 
@@ -263,7 +262,7 @@ def test_what_a_peer_says_is_refused_as_nonsense_or_is_a_message(examples: int) 
         except ValueError:
             return
         assert isinstance(said, dict)
-        assert encode(message).items() <= said.items()
+        assert message.encode().items() <= said.items()
 
     check()
 

@@ -13,8 +13,9 @@ from pathlib import Path
 from farmd.base.clock import boot_ns
 from farmd.channel.keys import make_from_farm
 from farmd.config.shared_paths import SharedPath
+from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
-from farmd.sync.publication import Publication, SyncRequest
+from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
 from farmd.sync.serving import serve
 from farmd.sync.settings import SyncSettings

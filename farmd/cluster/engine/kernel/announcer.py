@@ -17,11 +17,9 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from ipaddress import ip_address
-from typing import Any, Self
 
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.engine.settings.engine_config import EngineConfig
@@ -43,12 +41,6 @@ class Whereabouts:
     vips: tuple[Address, ...]
     interfaces: tuple[str, ...]
     virtual_mac: bytes | None
-
-    @classmethod
-    def of(cls, told: Mapping[str, Any]) -> Self:
-        """From the daemon's message on the line."""
-        mac = bytes.fromhex(told["mac"])
-        return cls(tuple(map(ip_address, told["vips"])), tuple(told["interfaces"]), mac or None)
 
 
 class Announcer:
@@ -92,14 +84,7 @@ class Announcer:
         self._own_macs = own_macs(self._places)
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
-    def obey(self, told: Mapping[str, Any]) -> None:
-        """Carry out the daemon's message `announce`."""
-        if "claimed" in told:
-            self._contradict(spokesman_only=told.get("spokesman_only", False))
-        else:
-            self.announce()
-
-    def _contradict(self, *, spokesman_only: bool) -> None:
+    def contradict(self, *, spokesman_only: bool) -> None:
         """Another host claims a VIP: announce the VIPs at once, unless rounds are under way.
 
         Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the

@@ -6,11 +6,11 @@ from __future__ import annotations
 import asyncio
 
 from farmd.base.errors import FarmError, reason, reason_and_file
-from farmd.base.net.rpc_format import Message
 from farmd.findings.catalogue.agent import ARBITER_FAILED, ARBITER_UNREACHABLE, PROMOTION_AWAITS_ARBITER
 from farmd.findings.finding import Finding
 from farmd.mirror.node.arbitration.arbiters import Arbiter
 from farmd.mirror.node.context import AgentContext
+from farmd.mirror.node.peer_messages import TakesOver
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
 from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase
@@ -32,7 +32,7 @@ class ArbiterQuestions:
         """This node may ask the arbiter to go on without the peer. `_delay_claim` clears it for a while."""
         self._may_claim_alone.set()
         self._delay: asyncio.TimerHandle | None = None
-        agent.peer.handlers["takes-over"] = self._delay_claim
+        agent.peer.handlers |= TakesOver.handled_by(self._delay_claim)
 
     async def ask(self, question: ClaimRegister | ReadRegister) -> Finding | None:
         """Ask the arbiter, and post its answer. Returns the failure if none comes; the core then repeats its question.
@@ -87,7 +87,7 @@ class ArbiterQuestions:
         with self._agent.promotion_times.part(ClaimRegister):
             return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.requested))
 
-    def _delay_claim(self, _: Message) -> None:
+    def _delay_claim(self, _: TakesOver) -> None:
         """The peer has sent `takes-over`: for a while this node does not claim to go on alone.
 
         The peer sends that when the farm no longer hears this server, and then ends the mirror's connection.

@@ -23,7 +23,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
-from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import (
@@ -36,12 +35,12 @@ from farmd.findings.catalogue.agent import (
     REPLICA_IS_EMPTY,
     REPLICA_MAY_BE_STALE,
 )
-from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
 from farmd.mirror.node.context import AgentContext
 from farmd.mirror.node.local.disk import why_unwritable
+from farmd.mirror.node.peer_messages import FailoverReadiness
 from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.events import PeerUnwritable
 from farmd.mirror.protocol.requests import Accept
@@ -50,10 +49,6 @@ from farmd.model.arbiter import Register
 from farmd.model.generation import BLANK
 from farmd.trees.native import excludes
 
-_REGISTER = "register"
-"""The name of the message."""
-_UNWRITABLE = "is_unreachable"
-"""The field that says that the file system takes no changes. Earlier releases know it by this name."""
 _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""
 _CONNECT_S = 5.0
@@ -74,7 +69,7 @@ class FailoverCheck:
         self._readings: dict[Arbiter, asyncio.Task[Register | None]] = {}
         self._questions = 0
         """The number of the last question that `_ask` has sent to the peer."""
-        self._heard: Message = {}
+        self._heard = FailoverReadiness()
         """The peer's last message. It outlasts the connection: a promotion comes after the peer's death."""
         self._heard_in_session: int | None = None
         self._answered = 0
@@ -86,7 +81,7 @@ class FailoverCheck:
         self.file_fault = ""
         """Why this node does not go by its mirror.toml; "" if it does. `AddressMonitor` sets this."""
         self.former_arbiters = FormerArbiters(agent.folder)
-        agent.peer.handlers[_REGISTER] = self._hear
+        agent.peer.handlers |= FailoverReadiness.handled_by(self._hear)
 
     # ---- reading and reporting ----
 
@@ -138,27 +133,24 @@ class FailoverCheck:
             self._fault = fault
             self.notify_peer()
 
-    def notify_peer(self, **more: int) -> None:
-        """Send the message `register`: this node's settings and faults. `more` may have `asks` or `answers`."""
+    def notify_peer(self, *, asks: int = 0, answers: int = 0) -> None:
+        """Send the peer this node's settings and faults."""
         agent, config = self._agent, self._agent.config
         if not (agent.hanging_disk or agent.receiver_hang):  # On a hanging disk the check would block.
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
-        more[_UNWRITABLE] = self._is_unwritable
-        more["has_files"] = self._has_files
-        more["receiver_hangs"] = bool(agent.receiver_hang)
-        fields = {"place": config.arbiter, "ack": config.ack, "fault": self._fault, **more}
-        agent.peer.say({MESSAGE_NAME: _REGISTER, **fields})
+        state = (self._is_unwritable, self._has_files, bool(agent.receiver_hang))
+        agent.peer.say(FailoverReadiness(config.arbiter, config.ack, self._fault, asks, answers, *state).encode())
 
-    def _hear(self, message: Message) -> None:
-        if (is_unwritable := bool(message.get(_UNWRITABLE))) != bool(self._heard.get(_UNWRITABLE)):
-            self._agent.post(PeerUnwritable(is_unwritable))
+    def _hear(self, message: FailoverReadiness) -> None:
+        if message.is_unwritable != self._heard.is_unwritable:
+            self._agent.post(PeerUnwritable(message.is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
-        if message.get("place") == self._agent.config.arbiter and self._agent.core.phase in _PAIRED:
+        if message.arbiter == self._agent.config.arbiter and self._agent.core.phase in _PAIRED:
             self.former_arbiters.trust_current()
-        self._answered = max(self._answered, int(message.get("answers", 0)))
-        if "asks" in message:
-            self._tasks.start(self._answer(int(message["asks"])))
+        self._answered = max(self._answered, message.answers)
+        if message.asks:
+            self._tasks.start(self._answer(message.asks))
 
     async def _answer(self, question: int) -> None:
         agent = self._agent
@@ -171,7 +163,7 @@ class FailoverCheck:
 
         Returns True without asking if the peer is lost, has sent no `register` yet, or is of an earlier release.
         """
-        if not self._said("ack"):  # Earlier releases send no "ack".
+        if not self._said.ack:  # Earlier releases send no "ack".
             return True
         question = self._questions = self._questions + 1
         self.notify_peer(asks=question)
@@ -183,11 +175,12 @@ class FailoverCheck:
 
     # ---- warnings and refusals ----
 
-    def _said(self, field: str) -> str:
-        """A field of the peer's last message `register` over the present connection; "" if it is missing or false."""
+    @property
+    def _said(self) -> FailoverReadiness:
+        """The peer's last message over the present connection, or an empty one."""
         peer = self._agent.peer
         is_current = peer.control is not None and self._heard_in_session == peer.session
-        return str(self._heard.get(field) or "") if is_current else ""
+        return self._heard if is_current else FailoverReadiness()
 
     @property
     def _peer(self) -> str:
@@ -196,26 +189,26 @@ class FailoverCheck:
     @property
     def peer_arbiter(self) -> str:
         """The arbiter that the peer asks; "" while the peer is lost, or has not named its arbiter yet."""
-        return self._said("place")
+        return self._said.arbiter
 
     @property
     def peer_fault(self) -> str:
         """Why the arbiter would not grant the peer's claim; "" if nothing is known."""
-        return f"{self._peer} {self._said('fault')}" if self._said("fault") else ""
+        return f"{self._peer} {self._said.fault}" if self._said.fault else ""
 
     @property
     def is_peer_copy_unwritable(self) -> bool:
         """The peer says that its file system takes no changes: see `why_unwritable`."""
-        return bool(self._said(_UNWRITABLE))
+        return self._said.is_unwritable
 
     @property
     def peer_receiver_hangs(self) -> bool:
         """The peer says that its receiving process waits for a disk that hangs."""
-        return bool(self._said("receiver_hangs"))
+        return self._said.receiver_hangs
 
     def why_unready(self) -> str:
         """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
-        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said("ack")
+        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said.ack
         if not arbiter:
             return self.file_fault
         found = [self.file_fault] if self.file_fault else []
@@ -269,7 +262,7 @@ class FailoverCheck:
                     await asyncio.sleep(_POLL_S)
         if not (await self._ask() and self.peer_arbiter):
             found, step = "does not answer. It may have files", "Start the mirror there, and try again"
-        elif self._said("has_files"):
+        elif self._said.has_files:
             found, step = "has files", "Promote that node instead"
         else:
             return
@@ -288,7 +281,7 @@ class FailoverCheck:
 
         After a restart this goes unnoticed until the peer sends its settings again.
         """
-        config, arbiter, ack = self._agent.config, self._heard.get("place", _OPERATOR), self._heard.get("ack")
+        config, arbiter, ack = self._agent.config, self._heard.arbiter or _OPERATOR, self._heard.ack
         if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
             return f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         if config.arbiter == _OPERATOR != arbiter:

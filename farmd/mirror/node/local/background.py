@@ -7,13 +7,13 @@ import os
 import threading
 from collections.abc import Callable
 
-from farmd.base.net.rpc_format import Message
+from farmd.mirror.node.local.worker_calls import WorkerEvent
 
 
 class Background:
     """Runs one kind of work in a thread, one job at a time."""
 
-    def __init__(self, what: str, send: Callable[[Message], None]) -> None:
+    def __init__(self, what: str, send: Callable[[WorkerEvent], None]) -> None:
         self._what, self._send = what, send
         self._thread: threading.Thread | None = None
         self.is_over = True
@@ -23,7 +23,7 @@ class Background:
         its thread.
         """
 
-    def begin(self, work: Callable[..., Message], *fds: int) -> None:
+    def begin(self, work: Callable[..., WorkerEvent], *fds: int) -> None:
         """Start `work`, which returns the event that reports its end. Raises ValueError if work is running.
 
         `work` gets a copy of each descriptor, and closes it.
@@ -40,7 +40,7 @@ class Background:
         if self._thread is not None:
             self._thread.join()
 
-    def _run(self, work: Callable[..., Message], *fds: int) -> None:
+    def _run(self, work: Callable[..., WorkerEvent], *fds: int) -> None:
         ended = work(*fds)
         # Set this before sending the event: the agent may then begin the next job at once.
         was_aborted, self.is_over = self.is_over, True

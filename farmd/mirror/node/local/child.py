@@ -16,11 +16,11 @@ from typing import Any
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
-from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, DATA_PATH_WORK_FAILED, SEE_LOG
-from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
+from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG
 from farmd.findings.finding import reworded
 from farmd.mirror.datapath.confine import start_in_pid_namespace
 from farmd.mirror.node.local.deadlock import DeadlockMonitor
+from farmd.mirror.node.local.worker_calls import WorkerGone
 
 ANSWER_S = 30.0
 END_S = 5.0
@@ -33,9 +33,9 @@ _log = logging.getLogger(__name__)
 
 
 class ChildProcess:
-    """One child process. `do` gives it a command, and `on_event` gets its events.
+    """One child process. `command.send(child.do)` gives it a command, and `on_event` gets its events.
 
-    If the child ends before the agent calls `end` or `abandon`, the last event is {"type": "gone"}.
+    If the child ends before the agent calls `end` or `abandon`, the last event is `WorkerGone`.
     """
 
     def __init__(self, process: subprocess.Popen[bytes], line: Line) -> None:
@@ -147,34 +147,7 @@ class ChildProcess:
             await self._line.listen(lambda event: self.on_event(event))  # The owner sets `on_event` later.
         except Exception:  # A hostile peer may control the child, which may then send anything.
             _log.exception("%s sent a message that the agent cannot use", _NAME)
-        self.on_event({"type": "gone"})
-
-
-class LongCommands:
-    """Lets the agent wait for the end of a checkpoint or a resync.
-
-    The data path answers these two commands at once. It sends an event when the work has ended.
-    """
-
-    def __init__(self) -> None:
-        self._begun: dict[str, asyncio.Future[Message]] = {}
-
-    def begin(self, what: str) -> asyncio.Future[Message]:
-        """The data path is about to begin a checkpoint or a resync. Returns a future for the event of its end."""
-        self._begun[what] = asyncio.get_running_loop().create_future()
-        return self._begun[what]
-
-    def end(self, event: Message) -> None:
-        """Complete the future that `begin` returned. If `event` has a `text`, the work has failed for that reason."""
-        what = event["type"].partition("-")[0]
-        ended = self._begun.get(what)
-        if ended is None or ended.done():
-            return
-        if "text" in event:
-            kind = LOG_RESYNC_GIVEN_UP if event.get("log_is_wrong") else DATA_PATH_WORK_FAILED
-            ended.set_exception(kind.error(work=what, cause=event["text"]))
-        else:
-            ended.set_result(event)
+        self.on_event(WorkerGone().encode())
 
 
 class SpareChild:

@@ -1,20 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a mirror's child process does on the secondary: it is confined, and applies what the primary sends.
 
-Commands:
-
-- `confine`: the process enters its cage (`datapath.confine`). It then sees little but the copy,
-  `disk.RECEIVER_FOLDER`, the keys, Python and the libraries. The command may carry a pipe, which becomes the process's
-  standard output and error.
-- `names`: paths that the next *pass* compares. A pass is one run of the checksum engine over both copies.
-- `pass`: be the target's end of a pass. `pace-pass` limits how fast it reads.
-- `receive-resync`: receive a resync from the primary's log. The command carries a file with what this node's own log
-  names, because a confined process cannot read the journal.
-- `receive`: apply the stream of changes. `pause` pauses the stream for some milliseconds. `written` answers
-  where the stream has written since the last such command.
-
-Events: `progress` during a pass, `found` with its findings, `passed` at the end of a pass or resync, and `ended` at the
-end of the stream.
+A *pass* is one run of the checksum engine over both replicas.
 """
 
 from __future__ import annotations
@@ -28,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import scoped
@@ -37,11 +25,12 @@ from farmd.channel.tls import secured
 from farmd.findings.catalogue.resync import OtherEndFailed
 from farmd.mirror.datapath.confine import confine
 from farmd.mirror.datapath.filesystem import Tls, receive
+from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.background import Background
-from farmd.mirror.resync.checksum_pass import ChecksumPass, findings_in_parts
+from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_target import LogResyncTarget
-from farmd.trees.checksum import Options, PassMode, Reads
+from farmd.trees.checksum import Options
 from farmd.trees.native import pause_received, written_pieces
 
 _PROGRESS_S = 0.5
@@ -53,7 +42,7 @@ _NO_ERRNO = -1
 class Receiving:
     """Runs this node's end of passes, resyncs and the stream: at most one of each kind at a time."""
 
-    def __init__(self, send: Callable[[Message], None]) -> None:
+    def __init__(self, send: Callable[[calls.WorkerEvent], None]) -> None:
         self._send = send
         self._passing = Background("a pass", send)
         self._resyncing = Background("a resync", send)
@@ -62,16 +51,27 @@ class Receiving:
         self._names: dict[int, list[bytes]] = {}
         self._resync: socket.socket | None = None
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
-        self.commands: dict[str, Callable[[Message, list[int]], Message | None]] = {
-            "confine": _confine,
-            "names": self._take_names,
-            "pass": self._begin_pass,
-            "pace-pass": self._pace_pass,
-            "receive-resync": self._receive_resync,
-            "receive": lambda command, fds: self._streaming.begin(lambda fd: self._apply(fd, command), fds[0]),
-            "pause": lambda command, _: pause_received(command["ms"]),
-            "written": lambda _, __: {"pieces": written_pieces()},
-        }
+
+    def answer(self, command: calls.ReceivingCall[Any], fds: list[int]) -> Message:
+        """Carry out a command."""
+        match command:
+            case calls.Confine():
+                confine(command.root, command.receiver_folder, command.readable, fds[0] if fds else None)
+            case calls.AddPassPaths():
+                self._names.setdefault(command.token, []).extend(command.paths)
+            case calls.ReceivePass():
+                self._begin_pass(command, fds)
+            case calls.PacePass() if self._checksum_pass is not None:
+                self._checksum_pass.limit(0, command.read_bytes_s)
+            case calls.ReceiveResync():
+                self._receive_resync(command, fds)
+            case calls.ReceiveStream():
+                self._streaming.begin(partial(self._apply, command), fds[0])
+            case calls.PauseStream():
+                pause_received(command.ms)
+            case calls.TakePieces():
+                return command.reply(written_pieces())
+        return {}
 
     def stop(self) -> None:
         """End everything. On return nothing is written any more."""
@@ -87,98 +87,92 @@ class Receiving:
 
     # ---- passes ----
 
-    def _take_names(self, command: Message, _: list[int]) -> None:
-        self._names.setdefault(command["token"], []).extend(bytes.fromhex(path) for path in command["paths"])
-
-    def _begin_pass(self, command: Message, fds: list[int]) -> None:
-        names = tuple(self._names.pop(command["token"], ()))
+    def _begin_pass(self, command: calls.ReceivePass, fds: list[int]) -> None:
+        target = command.target
+        names = tuple(self._names.pop(target.token, ()))
         options = Options(
-            Path(command["root"]),
-            Path(command["memo"]),
-            PassMode(command["mode"]),
-            Reads(command["reads"]),
-            names if command["only"] else None,
-            probe_bytes=command["probe"],
-            excluded=tuple(command["excluded"]),
-            from_disk=command["from_disk"],
-            before=Path(command["before"]),
-            name=command.get("name", ""),
-            memo_scope=command.get("memo_scope", 0),
+            command.root,
+            command.memo,
+            command.mode,
+            command.reads,
+            names if command.only else None,
+            probe_bytes=command.probe_bytes,
+            excluded=target.excluded,
+            from_disk=command.from_disk,
+            before=Path(target.before),
+            name=command.name,
+            memo_scope=command.memo_scope,
         )
         checksum_pass = ChecksumPass(options)
-        self._passing.begin(lambda fd: self._run_pass(checksum_pass, socket.socket(fileno=fd), command), fds[0])
+        self._passing.begin(lambda fd: self._run_pass(checksum_pass, socket.socket(fileno=fd), target), fds[0])
         self._checksum_pass = checksum_pass
 
-    def _run_pass(self, checksum_pass: ChecksumPass, sock: socket.socket, command: Message) -> Message:
+    def _run_pass(
+        self, checksum_pass: ChecksumPass, sock: socket.socket, target: calls.TargetSettings
+    ) -> calls.PassEnded:
         done = threading.Event()
-        reporter = threading.Thread(target=self._report_progress, args=(checksum_pass, command["token"], done))
+        reporter = threading.Thread(target=self._report_progress, args=(checksum_pass, target.token, done))
         reporter.start()
-        passed = {"type": "passed", "token": command["token"]}
         try:
-            counters = checksum_pass.run(sock, source=False, keys=_keys(command), peer=command["peer"])
-            for found in findings_in_parts(checksum_pass):
-                self._send({"type": "found", "token": command["token"], "findings": found})
-            return passed | {"progress": asdict(counters), "more": checksum_pass.more}
+            counters = checksum_pass.run(sock, source=False, keys=_keys(target), peer=target.peer)
+            for found in in_parts(checksum_pass.found, lambda one: one.path):
+                self._send(calls.PassFound(target.token, found))
+            return calls.PassEnded(target.token, asdict(counters), checksum_pass.more)
         except (FarmError, OSError) as error:
-            return passed | {"error": reason_and_file(error), "failed_on_source": isinstance(error, OtherEndFailed)}
+            is_theirs = isinstance(error, OtherEndFailed)
+            return calls.PassEnded(target.token, error=reason_and_file(error), failed_on_source=is_theirs)
         finally:
             done.set()
             reporter.join()
 
     def _report_progress(self, checksum_pass: ChecksumPass, token: int, done: threading.Event) -> None:
         while not done.wait(_PROGRESS_S):
-            self._send({"type": "progress", "token": token, "progress": asdict(checksum_pass.progress())})
-
-    def _pace_pass(self, command: Message, _: list[int]) -> None:
-        if self._checksum_pass is not None:
-            self._checksum_pass.limit(0, command["read_bytes_s"])
+            self._send(calls.PassCounted(token, asdict(checksum_pass.progress())))
 
     # ---- a resync from the log ----
 
-    def _receive_resync(self, command: Message, fds: list[int]) -> None:
+    def _receive_resync(self, command: calls.ReceiveResync, fds: list[int]) -> None:
         with os.fdopen(os.dup(fds[1]), "rb") as file:
             differences = json.load(file)
         connection = socket.socket(fileno=os.dup(fds[0]))
         self._resyncing.begin(lambda: self._run_resync(connection, differences, command))
         self._resync = connection
 
-    def _run_resync(self, connection: socket.socket, differences: Message, command: Message) -> Message:
-        passed = {"type": "passed", "token": command["token"]}
+    def _run_resync(
+        self, connection: socket.socket, differences: Message, command: calls.ReceiveResync
+    ) -> calls.PassEnded:
+        target = command.target
         try:
             with (
-                secured(connection.dup(), _keys(command), command["peer"], server=True) as secure,
+                secured(connection.dup(), _keys(target), target.peer, server=True) as secure,
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
-                on_first_change = partial(_drop_record_before_resync, command.get("before", ""))
-                LogResyncTarget(command["root"], link, on_first_change, tuple(command["excluded"])).run(differences)
-            return passed
+                on_first_change = partial(_drop_record_before_resync, target.before)
+                LogResyncTarget(command.root, link, on_first_change, target.excluded).run(differences)
+            return calls.PassEnded(target.token)
         except (FarmError, OSError) as error:
-            return passed | {"error": reason_and_file(error)}
+            return calls.PassEnded(target.token, error=reason_and_file(error))
         finally:
             connection.close()  # kept open until now, so that `stop` could abort the resync
 
     # ---- the stream ----
 
-    def _apply(self, fd: int, command: Message) -> Message:
+    def _apply(self, command: calls.ReceiveStream, fd: int) -> calls.StreamEnded:
         try:
             with scoped(fd):
                 code, text = receive(
-                    Path(command["backing"]),
+                    command.backing,
                     fd,
-                    stream_id=command["stream_id"],
-                    epoch=command["epoch"],
+                    stream_id=command.stream_id,
+                    epoch=command.epoch,
                     stop_fd=self._stop_read,
-                    receiver_folder=command.get("receiver_folder", -1),
-                    excluded=command.get("excluded", ()),
-                    tls=Tls(fd, server=True, **command["tls"]) if command.get("tls") else None,
+                    receiver_folder=command.receiver_folder,
+                    excluded=command.excluded,
+                    tls=Tls(fd, server=True, **command.tls) if command.tls else None,
                 )
-            return {"type": "ended", "code": code, "text": text}
+            return calls.StreamEnded(code, text)
         except FarmError as error:
-            return {"type": "ended", "code": _NO_ERRNO, "text": str(error)}
-
-
-def _confine(command: Message, fds: list[int]) -> None:
-    confine(command["root"], command["receiver_folder"], tuple(map(Path, command["readable"])), fds[0] if fds else None)
+            return calls.StreamEnded(_NO_ERRNO, str(error))
 
 
 def _drop_record_before_resync(path: str) -> None:
@@ -187,5 +181,5 @@ def _drop_record_before_resync(path: str) -> None:
         os.fsync(fd)
 
 
-def _keys(command: Message) -> Keys | None:
-    return Keys(Path(command["keys"])) if command["keys"] else None
+def _keys(target: calls.TargetSettings) -> Keys | None:
+    return Keys(Path(target.keys)) if target.keys else None

@@ -11,12 +11,9 @@ Only mirrors of a module use this. For other mirrors `might_run` stays true, and
 
 from __future__ import annotations
 
-from farmd.base.net.rpc_format import Message
-from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import MirrorPeer
+from farmd.mirror.node.peer_messages import OldApplicationState
 from farmd.mirror.protocol.commands import MirrorEventType
-
-_OLD_APPLICATION = "old-application"
 
 
 class OldApplication:
@@ -28,7 +25,7 @@ class OldApplication:
         self._peer = peer
         self._said_in_session: int | None = None
         """The number of the control connection over which the peer has said that its old application may still run."""
-        peer.handlers[_OLD_APPLICATION] = self._hear
+        peer.handlers |= OldApplicationState.handled_by(self._hear)
 
     @property
     def might_run_there(self) -> bool:
@@ -48,7 +45,7 @@ class OldApplication:
         self._notify_peer()
 
     def _notify_peer(self) -> None:
-        self._peer.say({MESSAGE_NAME: _OLD_APPLICATION, "may_run": self.might_run})
+        self._peer.say(OldApplicationState(self.might_run).encode())
 
-    def _hear(self, message: Message) -> None:
-        self._said_in_session = self._peer.session if message.get("may_run") is True else None
+    def _hear(self, message: OldApplicationState) -> None:
+        self._said_in_session = self._peer.session if message.may_run else None

@@ -9,16 +9,16 @@ from collections.abc import Callable
 from pathlib import Path
 
 from farmd.base.errors import reason
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc_format import Message
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath.copy_state import VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.node.peer_messages import VerifyFinding
 from farmd.model.generation import History
 
-_VERIFIED = "verified"
 _log = logging.getLogger(__name__)
 
 
@@ -35,10 +35,10 @@ class LastVerify:
         self._is_damaged = False
         """The flag is set, but its finding cannot be read. That counts as one difference."""
         if finding := self._flag.detail:
-            self._read(json.loads(finding))
+            self._read(from_json(VerifyFinding, json.loads(finding)))
         elif self._flag.is_set:
             self.differences, self._is_damaged = 1, True
-        peer.handlers[_VERIFIED] = self._take
+        peer.handlers |= VerifyFinding.handled_by(self._take)
 
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
         """Save what a verify has found, even if it is unfinished, and notify the peer.
@@ -58,7 +58,7 @@ class LastVerify:
         if (self.differences or self._not_compared) and not self._is_damaged:
             self._peer.say(self._message())
 
-    def _take(self, message: Message) -> None:
+    def _take(self, message: VerifyFinding) -> None:
         """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
 
         The primary then goes on alone, so this copy does not count as in sync.
@@ -77,12 +77,11 @@ class LastVerify:
             self._flag.clear()
 
     def _message(self) -> Message:
-        counts = {"differences": self.differences, "not_compared": self._not_compared}
-        return {MESSAGE_NAME: _VERIFIED, **counts, "unreadable_on": self._unreadable_on}
+        return VerifyFinding(self.differences, self._not_compared, self._unreadable_on).encode()
 
-    def _read(self, message: Message) -> None:
-        self.differences, self._not_compared = int(message["differences"]), int(message["not_compared"])
-        self._unreadable_on, self._is_damaged = int(message["unreadable_on"]), False
+    def _read(self, message: VerifyFinding) -> None:
+        self.differences, self._not_compared = message.differences, message.not_compared
+        self._unreadable_on, self._is_damaged = message.unreadable_on, False
 
     def doubts_this_copy(self, history: History) -> bool:
         """Whether the copies differ, the peer was primary last, and the verify could read all of the peer's copy."""

@@ -12,22 +12,26 @@ import socket
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any
 
 from farmd.base.errors import FarmError, KernelError, Refused, reason_and_file
 from farmd.base.files.handles import through
+from farmd.base.net.declared import Reply
 from farmd.base.net.rpc_format import Message
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
+from farmd.findings.catalogue.replica import DATA_PATH_WORK_FAILED
+from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import covers, directories
+from farmd.mirror.datapath.filesystem import MountSettings, MountState
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import bind, is_ours
 from farmd.mirror.datapath.mount_places import fuse_point
-from farmd.mirror.node.local.child import ChildProcess, LongCommands
+from farmd.mirror.node.local import worker_calls as calls
+from farmd.mirror.node.local.child import ChildProcess
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.mirror.protocol.acks import AckGate
+from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
@@ -39,6 +43,7 @@ from farmd.mirror.protocol.events import (
     PeerSlow,
     ServingEnded,
 )
+from farmd.mirror.resync.log_resync import LogResyncResult
 
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""
@@ -64,7 +69,7 @@ class PrimarySide:
     ) -> None:
         self._config, self._folder, self._journal = config, folder, journal
         self._root, self._image = files.root, files.image
-        self._tls = {"tls": files.keys.for_data_path(config.other)} if files.keys else {}
+        self._tls = files.keys.for_data_path(config.other) if files.keys else None
         self._take_child, self._post, self._peer = take_child, post, peer
         self._child: ChildProcess | None = None
         self._mounted = self._unmounting = False
@@ -76,7 +81,9 @@ class PrimarySide:
         """The path of a directory does not lead to this node's copy."""
         self._gate = AckGate.CLOSED
         self._stall_s = config.stall_s
-        self._long_commands = LongCommands()
+        self._checkpoint_end: asyncio.Future[None] | None = None
+        self._resync_end: asyncio.Future[LogResyncResult] | None = None
+        """The data path answers these two commands at once, and reports their end with an event."""
         self.is_stuck = False
         """The data path waits for a hanging disk: see `hanging_disk`."""
         self._abandoned: ChildProcess | None = None
@@ -107,25 +114,25 @@ class PrimarySide:
         child.on_event = lambda event: self._on_event(child, event)
         # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's freeze.
         child.deadlock_s = 4 * self._config.peer_timeout_s + self._config.hold_s + 2 * self._config.freeze_s
-        settings = {
-            "backing": through(self._root),
-            "mount_point": str(fuse_point(self._folder)),
-            "binds": [(each.name, each.path) for each in self._config.directories if not each.image_bytes],
-            "excluded": self._config.exclude,
-            "ack": self._config.ack,
-            "state": "alone" if self._gate is AckGate.ALONE else "undecided",
-            "peer_ms": int(self._config.peer_timeout_s * 1000),
-        }
+        settings = MountSettings(
+            backing=Path(through(self._root)),
+            mount_point=fuse_point(self._folder),
+            binds=tuple((each.name, Path(each.path)) for each in self._config.directories if not each.image_bytes),
+            excluded=self._config.exclude,
+            ack=AckMode(self._config.ack),
+            state=MountState.ALONE if self._gate is AckGate.ALONE else MountState.UNDECIDED,
+            peer_ms=int(self._config.peer_timeout_s * 1000),
+        )
         journal = self._journal
-        log = {"path": str(journal.path), "mirror": journal.owner.hex(), "logs_unsynced": journal.has_unsynced_data}
+        log = calls.JournalSettings(journal.path, journal.owner, journal.has_unsynced_data)
         try:
-            await child.do("mount", settings=settings, log=log, stall_ms=round(1000 * self._stall_s))
+            await calls.MountReplica(settings, log, stall_ms=round(1000 * self._stall_s)).send(child.do)
         except FarmError:
             await child.end()
             directories.clear(self._config, self._folder)  # the child may have died with some directories mounted
             raise
         self._child, self._mounted, self._unmounting = child, True, False
-        journal.has_unsynced_data = False  # The data path tracks this from now on (`logs_unsynced`).
+        journal.has_unsynced_data = False  # The data path tracks this from now on.
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
@@ -143,10 +150,10 @@ class PrimarySide:
                 await self._end()
             elif gate is AckGate.ALONE and self._child is not None:
                 # Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
-                await self._child.do("go-alone", unless_attached=True)
+                await calls.AckAlone(unless_attached=True).send(self._child.do)
             elif gate is AckGate.CLOSED and self._mounted:
                 await self.detach()
-                await self._data_path().do("refuse")
+                await calls.RefuseChanges().send(self._data_path().do)
             elif gate is AckGate.CLOSED and self._child is not None:
                 await self._end()
         except KernelError as error:  # the data path is dead or hangs; the agent must go on
@@ -155,18 +162,18 @@ class PrimarySide:
     async def limit_stall(self, stall_s: float) -> None:
         """From now on, go on without a peer that holds up a program for this long."""
         self._stall_s = stall_s
-        await self._do_if_mounted("limit-stall", stall_ms=round(1000 * stall_s))
+        await self._do_if_mounted(calls.LimitStall(stall_ms=round(1000 * stall_s)))
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
         if self._child is not None:
             with contextlib.suppress(KernelError):
-                await self._child.do("detach")
+                await calls.DetachStream().send(self._child.do)
 
     async def go_on_alone(self) -> None:
         """The peer was lost: let writes return without it, if the core's gate allows that."""
         if self._gate is AckGate.ALONE:
-            await self._do_if_mounted("go-alone")
+            await self._do_if_mounted(calls.AckAlone())
 
     async def unmount(self) -> None:
         """Unmount at once. Operations under way fail."""
@@ -176,7 +183,7 @@ class PrimarySide:
                 if self._image is not None:
                     await self._drop_image(self._image)
                 if self._mounted:
-                    await self._child.do("unmount", force=True)
+                    await calls.UnmountReplica(force=True).send(self._child.do)
             await self._end()
 
     async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
@@ -189,7 +196,7 @@ class PrimarySide:
             try:
                 if self._image is not None:
                     await asyncio.to_thread(self._image.close if late else self._image.unmount)
-                await child.do("unmount", keep=True, force=late)
+                await calls.UnmountReplica(keep=True, force=late).send(child.do)
                 self._mounted = False
             except KernelError as error:
                 if late:
@@ -273,8 +280,8 @@ class PrimarySide:
         if self._child is None:
             return
         try:
-            ended = self._long_commands.begin("checkpoint")
-            await self._child.do("checkpoint")
+            ended = self._checkpoint_end = asyncio.Future[None]()
+            await calls.BeginCheckpoint().send(self._child.do)
             await ended  # Needs no timeout: the data path drops a slow peer, and `hanging_disk` watches the local disk.
             self._post(CheckpointEnded(session))
         except FarmError as error:
@@ -284,40 +291,40 @@ class PrimarySide:
         """Let the activity log forget what the sync with this number has brought to both disks."""
         if self._child is not None:  # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
             with contextlib.suppress(KernelError):
-                await self._child.do("may-forget", number=number)
+                await calls.ForgetSynced(number=number).send(self._child.do)
 
     async def stats(self) -> Message:
         """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
         self.last_stats.setdefault("unanswered_since_s", time.monotonic())  # The answer replaces it.
         if self._child is not None and self._child.is_frozen:  # The data path may be too busy to answer.
             self.last_stats["held_at_ns"] = time.monotonic_ns()
-        if (answer := await self._do_if_mounted("stats")) or not self._mounted:
-            self.last_stats = dict(answer.get("stats", {}))
+        if (stats := await self._do_if_mounted(calls.GetStats())) is not None or not self._mounted:
+            self.last_stats = stats or {}
         return self.last_stats
 
     # ---- what a resync needs ----
 
     async def freeze(self) -> None:
         """Make new changes wait until `thaw`. On return no change is under way."""
-        await self._data_path().do("freeze")
+        await calls.FreezeChanges().send(self._data_path().do)
         self._data_path().is_frozen = True
 
     async def thaw(self) -> None:
         """End the freeze: waiting changes go on."""
         if self._child is not None:
             self._child.is_frozen = False
-        await self._do_if_mounted("thaw")
+        await self._do_if_mounted(calls.ThawChanges())
 
     async def await_acks(self) -> None:
         """Wait until the peer has applied every change. Raises TimeoutError."""
         try:
-            await self._data_path().do("await-acks", timeout_ms=int(self._config.freeze_s * 1000))
+            await calls.AwaitAcks(timeout_ms=int(self._config.freeze_s * 1000)).send(self._data_path().do)
         except KernelError as error:
             raise TimeoutError("the peer is behind") from error
 
     async def received_is_synced(self) -> None:
         """Notify the activity log that this node has synced the data it received before its promotion."""
-        await self._do_if_mounted("log", received_is_synced=True)
+        await self._do_if_mounted(calls.ChangeLog(received_is_synced=True))
 
     async def mark_everything(self) -> None:
         """Let the activity log say "everything": the next resync must compare all of both copies."""
@@ -325,7 +332,7 @@ class PrimarySide:
             # The flag MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
             self._journal.set_must_compare_all()
-            await self._data_path().do("log", everything=True)
+            await calls.ChangeLog(mark_everything=True).send(self._data_path().do)
             self._journal.clear_must_compare_all()
         elif self.has_unreaped_data_path:
             self._journal.set_must_compare_all()
@@ -338,35 +345,35 @@ class PrimarySide:
 
     async def must_compare_everything(self) -> bool:
         """Whether the activity log says only "everything", so that both copies must be compared."""
-        return bool((await self._data_path().do("log"))["everything"])
+        return await calls.ChangeLog().send(self._data_path().do)
 
     async def resync_from_log(
         self, link: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
-    ) -> Message:
+    ) -> LogResyncResult:
         """Send the peer what the activity log names, then attach the stream. Raises MustCompareAll, FarmError."""
         child = self._data_path()
-        pace = {"rate_bytes_s": rate_bytes_s, "freeze_s": self._config.freeze_s}
-        ended = self._long_commands.begin("resync")
+        command = calls.SendResync(token, epoch, rate_bytes_s, self._config.freeze_s, self._tls)
+        ended = self._resync_end = asyncio.Future[LogResyncResult]()
         try:
-            await child.do("resync", link.fileno(), stream.fileno(), stream_id=token, epoch=epoch, **pace, **self._tls)
+            await command.send(child.do, link.fileno(), stream.fileno())
             return await ended
         except asyncio.CancelledError:
             # The peer is gone. The data path's own connection might notice that only after many minutes.
             with contextlib.suppress(KernelError):
-                await child.do("end-resync")
+                await calls.EndResync().send(child.do)
             raise
 
     async def pace(self, rate_bytes_s: int) -> None:
         """Limit how fast a running resync from the log sends; 0: no limit."""
-        await self._do_if_mounted("pace", rate_bytes_s=rate_bytes_s)
+        await self._do_if_mounted(calls.PaceResync(rate_bytes_s=rate_bytes_s))
 
     async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:
         """Send every change from now on to the peer at the other end of `sock`."""
-        await self._data_path().do("attach", sock.fileno(), stream_id=token, epoch=epoch, **self._tls)
+        await calls.AttachStream(token, epoch, self._tls).send(self._data_path().do, sock.fileno())
 
     async def end_stream(self) -> None:
         """End the stream, while changes are frozen and the peer has all of them. The caller attaches a new one."""
-        await self._data_path().do("detach")
+        await calls.DetachStream().send(self._data_path().do)
 
     # ---- helpers ----
 
@@ -374,15 +381,15 @@ class PrimarySide:
         # First let suspended I/O fail: the image's file system would wait for it.
         await self.detach()
         with contextlib.suppress(KernelError):
-            await self._data_path().do("refuse")
+            await calls.RefuseChanges().send(self._data_path().do)
         await asyncio.to_thread(image.drop)
 
-    async def _do_if_mounted(self, verb: str, **arguments: Any) -> Message:
-        """Give the data path a command. Returns {} if nothing is mounted or the command fails."""
+    async def _do_if_mounted(self, command: calls.MountingCall[Reply]) -> Reply | None:
+        """Give the data path a command. Returns None if nothing is mounted or the command fails."""
         if self._child is not None and self._mounted:
             with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
-                return await self._child.do(verb, **arguments)
-        return {}
+                return await command.send(self._child.do)
+        return None
 
     def _data_path(self) -> ChildProcess:
         """The child that serves the directory. Raises KernelError if nothing is mounted."""
@@ -393,7 +400,7 @@ class PrimarySide:
     async def _end(self) -> None:
         child, self._child = self._child, None
         self._mounted = False
-        self._long_commands.end({"type": "resync-failed", "text": "the directory was unmounted"})
+        _finish(self._resync_end, DATA_PATH_WORK_FAILED.error(work="resync", cause="the directory was unmounted"))
         if child is not None and self.is_stuck:
             child.abandon()
             self._abandoned = child
@@ -406,22 +413,38 @@ class PrimarySide:
     def _on_event(self, child: ChildProcess, event: Message) -> None:
         if child is not self._child:
             return
-        match event["type"]:
-            case "lost" if event.get("text") != _ENDED_HERE:
-                self._peer.on_stream_end(event["code"], event.get("text") or "the stream ended")
-            case "checkpoint" | "checkpoint-failed" | "resync-ended" | "resync-failed":
-                self._long_commands.end(event)
-            case "disks-synced":
-                self._post(DisksSynced(self._peer.session, event["number"]))
-            case "disk-failed":
+        match calls.WorkerEvent.decode(event):
+            case calls.StreamLost(code=code, text=text) if text != _ENDED_HERE:
+                self._peer.on_stream_end(code, text or "the stream ended")
+            case calls.CheckpointDone():
+                _finish(self._checkpoint_end, None)
+            case calls.CheckpointFailed(text):
+                _finish(self._checkpoint_end, DATA_PATH_WORK_FAILED.error(work="checkpoint", cause=text))
+            case calls.LogResyncDone(result):
+                _finish(self._resync_end, result)
+            case calls.LogResyncFailed(text, log_is_wrong):
+                kind = LOG_RESYNC_GIVEN_UP if log_is_wrong else DATA_PATH_WORK_FAILED
+                _finish(self._resync_end, kind.error(work="resync", cause=text))
+            case calls.BothSynced(number):
+                self._post(DisksSynced(self._peer.session, number))
+            case calls.BackingFailed(text=text):
                 with contextlib.suppress(OSError):  # the flag file may be on the failed disk
                     self._journal.distrust()
-                self._post(DiskFailed(event["text"]))
-            case "slow":
-                self._post(PeerSlow(event["text"]))
-            case "log-failed":
-                self._post(DiskFailed(event["text"], is_log=True))
-            case "aborted" if not self._unmounting:
+                self._post(DiskFailed(text))
+            case calls.StreamSlow(text=text):
+                self._post(PeerSlow(text))
+            case calls.LogFailed(text):
+                self._post(DiskFailed(text, is_log=True))
+            case calls.MountAborted() if not self._unmounting:
                 self._post(LocalFailure("somebody has ended the mirror's file system, as `umount -f` does"))
-            case "gone" if self._mounted:
+            case calls.WorkerGone() if self._mounted:
                 self._post(LocalFailure("the mirror's data path ended unexpectedly"))
+
+
+def _finish(end: asyncio.Future[Reply] | None, result: Reply | FarmError) -> None:
+    if end is None or end.done():
+        return
+    if isinstance(result, FarmError):
+        end.set_exception(result)
+    else:
+        end.set_result(result)

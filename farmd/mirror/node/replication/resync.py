@@ -23,16 +23,16 @@ from typing import Any
 
 from farmd.base.errors import FarmError, PeerError
 from farmd.base.files.handles import through
-from farmd.base.net.rpc_format import Message
 from farmd.base.phrases import counted
 from farmd.channel.keys import Keys, node_name
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
 from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
 from farmd.findings.legacy import cause_from_peer
-from farmd.mirror.connection.control import MESSAGE_NAME
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
+from farmd.mirror.node import peer_messages as messages
 from farmd.mirror.node.local.disk import NO_ROOM, names_errno
+from farmd.mirror.node.local.worker_calls import PassEnded
 from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
@@ -96,7 +96,7 @@ class Resync:
     ) -> None:
         self.config, self._keys, self._receiver_folder, self.root = config, keys, receiver_folder, root
         self._peer, self._pace_log_resync = peer, pace_log_resync
-        self._answers: dict[int, asyncio.Future[Message]] = {}
+        self._answers: dict[int, asyncio.Future[PassEnded]] = {}
         self._found: dict[int, list[Difference]] = {}
         self._checksum_pass: ChecksumPass | None = None
         self._rate = self.ceiling_bytes_s = config.rate_bytes_s
@@ -116,7 +116,9 @@ class Resync:
         self._next_try_s = 0.0
         """After a timeout of the last pass, the next try waits until this monotonic time. Programs write meanwhile."""
         self._target_progress: PassProgress | None = None
-        peer.handlers |= {"progress": self._on_progress, "found": self._on_found, "answer": self._on_answer}
+        peer.handlers |= messages.TargetCounted.handled_by(self._on_progress)
+        peer.handlers |= messages.TargetFound.handled_by(self._on_found)
+        peer.handlers |= messages.TargetEnded.handled_by(self._on_answer)
 
     async def limit(self, rate_bytes_s: int) -> None:
         """Limit from now on how many bytes of contents resyncs send per second; 0: no limit."""
@@ -135,23 +137,19 @@ class Resync:
         self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
         if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
-            self._peer.say({MESSAGE_NAME: "pace", "read_bytes_s": reads})
+            self._peer.say(messages.PassPace(reads).encode())
         await self._pace_log_resync(rate_bytes_s)
 
-    def _on_found(self, message: Message) -> None:
+    def _on_found(self, message: messages.TargetFound) -> None:
         """The target sends some of a pass's findings. Its answer comes after all of them."""
-        if message["token"] in self._answers:
-            found = [
-                Difference(DifferenceKind(kind), bytes.fromhex(path), error)
-                for kind, path, error in message["findings"]
-            ]
-            self._found.setdefault(message["token"], []).extend(found)
+        if message.event.token in self._answers:
+            self._found.setdefault(message.event.token, []).extend(message.event.findings)
 
-    def _on_answer(self, message: Message) -> None:
+    def _on_answer(self, message: messages.TargetEnded) -> None:
         """The target answers: the pass or resync with this token has ended."""
-        waiting = self._answers.get(message["token"])
+        waiting = self._answers.get(message.event.token)
         if waiting is not None and not waiting.done():
-            waiting.set_result(message)
+            waiting.set_result(message.event)
 
     def progress(self) -> PassProgress | None:
         """Counters of the running pass. The target's counters are preferred: the target knows best what is left."""
@@ -160,10 +158,10 @@ class Resync:
         mine = self._checksum_pass.progress()
         return replace(self._target_progress, bytes_sent=mine.bytes_sent) if self._target_progress is not None else mine
 
-    def _on_progress(self, message: Message) -> None:
+    def _on_progress(self, message: messages.TargetCounted) -> None:
         """The target sends its counters."""
-        if message["token"] in self._answers and self._checksum_pass is not None:
-            self._target_progress = PassProgress.read(message["progress"])
+        if message.event.token in self._answers and self._checksum_pass is not None:
+            self._target_progress = PassProgress.read(message.event.progress)
 
     def delete_memos(self) -> None:
         """Delete the checksum engine's memos (its notes of equal files), so that the next pass reads every file."""
@@ -203,7 +201,7 @@ class Resync:
             except (MustCompareAll, PeerError) as error:
                 # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
                 # failure, unless a newer stream was announced. So announce one, and never open it.
-                self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": _token(), "epoch": epoch})
+                self._peer.say(messages.ExpectStream(_token(), epoch).encode())
                 if not isinstance(error, MustCompareAll):
                     raise
                 _log.warning("%s", error)
@@ -215,16 +213,14 @@ class Resync:
         try:
             log_token, token = _token(), _token()
             # Announce the stream first: that makes the target end the old stream's child before the resync begins.
-            self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
-            self._peer.say(
-                {MESSAGE_NAME: "announce", "kind": "log_resync", "token": log_token, "shape": self.config.shape}
-            )
+            self._peer.say(messages.ExpectStream(token, epoch).encode())
+            self._peer.say(messages.ExpectResync(log_token, self.config.shape).encode())
             async with self._expecting_answer(log_token):
                 link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
                 with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
                     result = await primary.resync_from_log(link, stream, token, epoch, self._rate)
-            self.last = {"plan": "log", "passes": result["rounds"], "bytes_moved": result["bytes_moved"]}
-            self.last |= {"names": result["files"], "seconds": result["seconds"]}
+            self.last = {"plan": "log", "passes": result.rounds, "bytes_moved": result.bytes_moved}
+            self.last |= {"names": result.files, "seconds": result.seconds}
         finally:
             self.running = None
 
@@ -283,7 +279,7 @@ class Resync:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
         # Send the new token first, so that the peer does not treat the end of the old stream as a failure.
-        self._peer.say({MESSAGE_NAME: "announce", "kind": "stream", "token": token, "epoch": epoch})
+        self._peer.say(messages.ExpectStream(token, epoch).encode())
         if anew:
             await primary.end_stream()
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
@@ -305,14 +301,10 @@ class Resync:
         """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
         token = _token()
         for names in in_parts(only or (), lambda path: path):
-            self._peer.say({MESSAGE_NAME: "names", "token": token, "paths": [path.hex() for path in names]})
+            self._peer.say(messages.PassPaths(token, names).encode())
         probe = PROBE_BYTES if mode is PassMode.DIFF else 0
         async with self._expecting_answer(token) as answered:
-            self._peer.say(
-                {MESSAGE_NAME: "announce", "kind": "checksum_pass", "token": token}
-                | {"mode": int(mode), "reads": int(reads), "probe": probe, "shape": self.config.shape}
-                | {"only": only is not None}
-            )
+            self._peer.say(messages.ExpectPass(token, mode, reads, probe, self.config.shape, only is not None).encode())
             sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
             options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)
@@ -327,15 +319,16 @@ class Resync:
             done, _ = await asyncio.wait([answered], timeout=ANSWER_S)
             if not done:
                 raise _peer_error(f"it did not answer within {ANSWER_S:g} s")
-            if "error" in (answer := answered.result()):
-                raise _peer_error(answer["error"])
+            answer = answered.result()
+            if answer.error is not None or answer.progress is None:
+                raise _peer_error(answer.error or "its answer has no counters")
         found = self._found.pop(token, [])
-        if answer["more"] and mode is PassMode.VERIFY:
+        if answer.more and mode is PassMode.VERIFY:
             raise TooManyFindings(found)
-        return answer["progress"], found
+        return answer.progress, found
 
     @asynccontextmanager
-    async def _expecting_answer(self, token: int) -> AsyncIterator[asyncio.Future[Message]]:
+    async def _expecting_answer(self, token: int) -> AsyncIterator[asyncio.Future[PassEnded]]:
         """Inside this context an answer with this token is expected from the peer.
 
         If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
@@ -349,9 +342,9 @@ class Resync:
             raise
         except FarmError as error:
             await asyncio.wait([answered], timeout=2)
-            answer = answered.result() if answered.done() else {}
-            if "error" in answer and not answer.get("failed_on_source"):
-                raise _peer_error(answer["error"]) from error
+            answer = answered.result() if answered.done() else PassEnded(token)
+            if answer.error is not None and not answer.failed_on_source:
+                raise _peer_error(answer.error) from error
             raise
         finally:
             self._answers.pop(token).cancel()

@@ -1,25 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does as secondary: receives the primary's stream of changes and its resyncs, while the core allows it.
-
-Messages between the two agents, besides those of the core. Each has its name under the key `MESSAGE_NAME`:
-
-    from the primary   announce   expect a connection of this `kind` with this `token`; other fields depend on `kind`
-                       names      `paths` that the comparison with this `token` looks at
-                       pace       how fast the comparison may read: `read_bytes_s`
-                       verified   what the last verify has found; see `last_verify.py`
-    to the primary     progress   counters of the pass with this `token`
-                       found      some `findings` of that pass
-                       answer     the pass or resync with this `token` has ended, or failed with an `error`
-                       asks       the sender wants to be primary (`asks-if-idle`: only if no program uses the files)
-                       takes-over the farm no longer hears the primary's server, so the sender wants to be primary
-    both ways          register   the sender's arbiter (`place`), the `AckMode` in its mirror.toml (`ack`), why its
-                                  claim would fail (`fault`), and whether its copy is unwritable (`is_unreachable`);
-                                  `failover` has its further fields
-                       old-application  whether a module's application may still run on the sender (`may_run`)
-
-A connection's `kind` is `stream`, `log_resync` or `checksum_pass`: see `ConnectionKind`. `farmctl mirror diff`
-runs on either node: the node that runs it then sends the messages "from the primary".
-"""
+"""What a node does as secondary: receives the primary's stream and its resyncs, while the core allows it."""
 
 from __future__ import annotations
 
@@ -31,7 +11,8 @@ import secrets
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from dataclasses import replace
+from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.handles import path_of, scoped, through
@@ -40,9 +21,11 @@ from farmd.base.tasks import Tasks
 from farmd.channel.keys import node_name
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import CLONE_NOT_IN_SYNC, NOT_RECEIVING
-from farmd.mirror.connection.control import MESSAGE_NAME
+from farmd.mirror.connection.agent_calls import StreamWrites
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.datapath.confine import pipe_to_log
+from farmd.mirror.node import peer_messages as messages
+from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.child import ChildProcess
 from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.local.files import AgentFiles
@@ -79,7 +62,7 @@ class SecondarySide:
         self._config, self._keys = config, files.keys
         self._receiver_folder, self._root = files.receiver_folder, files.root
         self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
-        self._expected: dict[int, Message] = {}
+        self._expected: dict[int, messages.ExpectedConnection] = {}
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
         self._child: ChildProcess | None = None
         self.last_child: ChildProcess | None = None
@@ -91,9 +74,9 @@ class SecondarySide:
         self._child_lock = asyncio.Lock()
         self._writers_begun = 0
         """Counts the streams, resyncs and passes that have begun to change the copy."""
-        self._outcomes: dict[int, asyncio.Future[Message]] = {}
+        self._outcomes: dict[int, asyncio.Future[calls.PassEnded]] = {}
         """The future result of each running pass or resync, by token."""
-        self._names: dict[int, list[list[str]]] = {}
+        self._names: dict[int, list[list[bytes]]] = {}
         self.progress: PassProgress | None = None
         """Counters of the running pass, if there is one."""
         self.received = False
@@ -113,7 +96,8 @@ class SecondarySide:
         self.own_error = ""  # The error with which the last resync failed here, for the status.
         self._is_read_from_disk = False
         """A pass of this resync has read all of the copy past the page cache."""
-        peer.handlers |= {"announce": self._expect, "names": self._take_names, "pace": self._pace}
+        peer.handlers[messages.ANNOUNCE] = self._expect
+        peer.handlers |= messages.PassPaths.handled_by(self._take_names) | messages.PassPace.handled_by(self._pace)
         peer.on_socket = self._on_socket
 
     def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
@@ -123,25 +107,28 @@ class SecondarySide:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
         self._start_if_matched(token)
 
-    def _expect(self, message: Message) -> None:
+    def _expect(self, data: Message) -> None:
         """The primary says what the connection with this token will be for."""
-        if message["kind"] == "stream":
+        message = messages.AnnouncedConnection.decode(data)
+        if not isinstance(message, messages.ExpectedConnection):
+            return
+        if isinstance(message, messages.ExpectStream):
             self._replaced = self._with_stream
-        self._expected[message["token"]] = message
+        self._expected[message.token] = message
         while len(self._expected) > _MOST_WAITING:
             self._expected.pop(next(iter(self._expected)))
-        self._start_if_matched(message["token"])
+        self._start_if_matched(message.token)
 
-    def _take_names(self, message: Message) -> None:
+    def _take_names(self, message: messages.PassPaths) -> None:
         """The primary sends some of the paths that the next pass compares."""
         while len(self._names) >= _MOST_WAITING:
             self._names.pop(next(iter(self._names)))
-        self._names.setdefault(message["token"], []).append(message["paths"])
+        self._names.setdefault(message.token, []).append(message.paths)
 
-    def _pace(self, message: Message) -> None:
+    def _pace(self, message: messages.PassPace) -> None:
         """Limit how fast the running pass reads, to spare the primary's applications."""
         if self._outcomes and self._child is not None:
-            self._tasks.start(self._pace_pass(self._child, message["read_bytes_s"]))
+            self._tasks.start(self._pace_pass(self._child, message.read_bytes_s))
 
     async def stop(self) -> None:
         """Stop receiving. On return nothing that the primary sent is written any more."""
@@ -160,16 +147,12 @@ class SecondarySide:
 
         Raises Refused without a stream, or during a pass or resync.
         """
-        await self._stream_child().do("pause", ms=ms)
+        await calls.PauseStream(ms).send(self._stream_child().do)
 
-    async def written(self) -> Message:
-        """Under `pieces`: the 64 KiB ranges that the stream has written since the last call. Raises like `pause`.
-
-        The answer's `turn` rises when a resync, a repair or a new stream begins. If it has risen between two calls, the
-        copy may have changes that the pieces do not name.
-        """
+    async def written(self) -> StreamWrites:
+        """Return where the stream has written since the last call. Raises like `pause`."""
         turn = self._writers_begun
-        return {"pieces": (await self._stream_child().do("written"))["pieces"], "turn": turn}
+        return StreamWrites(await calls.TakePieces().send(self._stream_child().do), turn)
 
     def _stream_child(self) -> ChildProcess:
         """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
@@ -200,17 +183,17 @@ class SecondarySide:
         if token not in self._expected or token not in self._unmatched:
             return
         message, (kind, sock) = self._expected.pop(token), self._unmatched.pop(token)
-        changes = kind is not ConnectionKind.CHECKSUM_PASS or message["mode"] == PassMode.COPY
-        refusal = "" if kind is ConnectionKind.STREAM else self._difference_in_shape(message["shape"])
-        if kind.wire_name != message["kind"] or (changes and not self.receiving):
+        changes = not isinstance(message, messages.ExpectPass) or message.mode == PassMode.COPY
+        refusal = "" if isinstance(message, messages.ExpectStream) else self._difference_in_shape(message.shape)
+        if kind.wire_name != message.NAME or (changes and not self.receiving):
             refusal = self.why_not_receiving or "this node does not receive now"
         if refusal:
             sock.close()
-            self._say({MESSAGE_NAME: "answer", "token": token, "error": refusal})
-        elif kind is ConnectionKind.STREAM:
+            self._say(messages.TargetEnded(calls.PassEnded(token, error=refusal)).encode())
+        elif isinstance(message, messages.ExpectStream):
             self.received = True
             self._tasks.start(self._receive_stream(sock, message))
-        elif kind is ConnectionKind.LOG_RESYNC:
+        elif isinstance(message, messages.ExpectResync):
             self.received = True
             self._tasks.start(self._receive_resync(sock, message))
         else:
@@ -238,12 +221,10 @@ class SecondarySide:
         async with self._child_lock:
             if self._child is None:
                 child = await self._take_child()
-                keys = [self._config.keys] if self._config.keys else []
+                keys = (Path(self._config.keys),) if self._config.keys else ()
                 try:
                     with scoped(pipe_to_log()) as log:
-                        await child.do(
-                            "confine", log, root=self._root, receiver_folder=self._receiver_folder, readable=keys
-                        )
+                        await calls.Confine(self._root, self._receiver_folder, keys).send(child.do, log)
                 except FarmError:
                     await child.end()
                     raise
@@ -255,35 +236,41 @@ class SecondarySide:
                 raise NOT_RECEIVING.error()
             return self._child
 
-    async def _run_pass(self, sock: socket.socket, message: Message) -> None:
-        token, changes = message["token"], message["mode"] == PassMode.COPY
+    async def _run_pass(self, sock: socket.socket, message: messages.ExpectPass) -> None:
+        token, changes = message.token, message.mode == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
-        arguments = {name: message[name] for name in ("mode", "reads", "probe", "only")} | self._common_arguments(token)
-        arguments |= {"root": through(self._root), "memo": f"{receiver_folder}/checksum", "memo_scope": _MEMO_SCOPE}
-        arguments["name"] = ", ".join(map(str, self._config.paths))
         # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
-        is_whole = changes and not message["only"]
-        arguments["from_disk"] = is_whole and self._journal.must_read_disk and not self._is_read_from_disk
-        if arguments["from_disk"]:
-            arguments["reads"] = Reads.CONTENTS
+        from_disk = changes and not message.only and self._journal.must_read_disk and not self._is_read_from_disk
+        command = calls.ReceivePass(
+            message.mode,
+            Reads.CONTENTS if from_disk else message.reads,
+            message.probe_bytes,
+            message.only,
+            self._target(token),
+            root=Path(through(self._root)),
+            memo=Path(receiver_folder, "checksum"),
+            memo_scope=_MEMO_SCOPE,
+            name=", ".join(map(str, self._config.paths)),
+            from_disk=from_disk,
+        )
         if self._child is not None and self._child is self._replaced:
             self._fail_outcomes("everything is compared instead")
             await self._end_replaced()
 
         async def begin() -> None:
-            if arguments["from_disk"]:
+            if from_disk:
                 await asyncio.to_thread(self._journal.watch_disk, self._root)
             child = await self._receiver(changes=changes)
             for part in names:
-                await child.do("names", token=token, paths=part)
-            await child.do("pass", sock.fileno(), **arguments)
+                await calls.AddPassPaths(token, part).send(child.do)
+            await command.send(child.do, sock.fileno())
 
         answer = await self._answer_after(token, sock, begin)
-        self._is_read_from_disk |= arguments["from_disk"] and "error" not in answer
+        self._is_read_from_disk |= from_disk and answer.error is None
         if changes:
             self._distrust_if_failed(answer)
 
-    async def _receive_resync(self, sock: socket.socket, message: Message) -> None:
+    async def _receive_resync(self, sock: socket.socket, message: messages.ExpectResync) -> None:
         """Receive a resync from the primary's log."""
 
         async def begin() -> None:
@@ -292,10 +279,10 @@ class SecondarySide:
             # that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
                 child = await self._receiver(changes=True)
-                arguments = {"root": self._root} | self._common_arguments(message["token"])
-                await child.do("receive-resync", sock.fileno(), differences.fileno(), **arguments)
+                command = calls.ReceiveResync(self._root, self._target(message.token))
+                await command.send(child.do, sock.fileno(), differences.fileno())
 
-        self._distrust_if_failed(await self._answer_after(message["token"], sock, begin))
+        self._distrust_if_failed(await self._answer_after(message.token, sock, begin))
 
     async def _paths_that_differ(self) -> Message:
         """The paths that this node's log names, or "everything" if the search would outlast the TLS handshake."""
@@ -304,60 +291,66 @@ class SecondarySide:
                 return await asyncio.to_thread(self._journal.paths_that_differ, self._root)
         return {"everything": True}
 
-    def _distrust_if_failed(self, answer: Message) -> None:
+    def _distrust_if_failed(self, answer: calls.PassEnded) -> None:
         """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
         self.own_error = _own_error(answer)
         if names_errno(self.own_error, errno.EIO):
             with suppress(OSError):  # the flag file may be on the failed disk
                 self._journal.distrust()
 
-    async def _answer_after(self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]) -> Message:
+    async def _answer_after(
+        self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]
+    ) -> calls.PassEnded:
         """Call `begin`, which gives the child a pass or resync. At its end, send the primary the result or error."""
-        answer: Message = {MESSAGE_NAME: "answer", "token": token}
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:
             with sock:
                 await begin()
-            answer |= await outcome
+            answer: calls.PassEnded = await outcome
         except (OSError, FarmError) as error:
-            answer["error"] = reason_and_file(error)
+            answer = calls.PassEnded(token, error=reason_and_file(error))
         finally:
             del self._outcomes[token]
             self.progress = None
-        if "error" in answer:
+        if answer.error is not None:
             folder = self._receiver_folder  # The confined child knows this folder only by its descriptor.
-            answer["error"] = answer["error"].replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
-            _log.warning("a pass or resync ended early: %s", answer["error"])
+            cause = answer.error.replace(f"{through(folder)}/", f"{os.fsdecode(path_of(folder))}/")
+            answer = replace(answer, error=cause)
+            _log.warning("a pass or resync ended early: %s", cause)
             if names_errno(_own_error(answer), *NO_ROOM):
                 self._snapshot.make_room()
-        self._say(answer)
+        self._say(messages.TargetEnded(answer).encode())
         return answer
 
     def _fail_outcomes(self, cause: str) -> None:
-        for outcome in self._outcomes.values():
+        for token, outcome in self._outcomes.items():
             if not outcome.done():
-                outcome.set_result({"error": cause})
+                outcome.set_result(calls.PassEnded(token, error=cause))
 
     async def _pace_pass(self, child: ChildProcess, read_bytes_s: int) -> None:
         with suppress(FarmError):
-            await child.do("pace-pass", read_bytes_s=read_bytes_s)
+            await calls.PacePass(read_bytes_s).send(child.do)
 
-    def _common_arguments(self, token: int) -> Message:
+    def _target(self, token: int) -> calls.TargetSettings:
         keys, peer = self._config.keys, node_name(self._config.other)
         before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"
-        return {"token": token, "excluded": self._config.exclude, "keys": keys, "peer": peer, "before": before}
+        return calls.TargetSettings(token, self._config.exclude, keys, peer, before)
 
-    async def _receive_stream(self, sock: socket.socket, message: Message) -> None:
+    async def _receive_stream(self, sock: socket.socket, message: messages.ExpectStream) -> None:
         try:
             await self._end_replaced()
             child = self._with_stream = await self._receiver(changes=True)
-            arguments: dict[str, Any] = {"backing": through(self._root), "stream_id": message["token"]}
-            arguments |= {"epoch": message["epoch"], "receiver_folder": self._receiver_folder}
-            arguments["excluded"] = self._config.exclude
-            if self._keys:
-                arguments["tls"] = self._keys.for_data_path(self._config.other)
+            tls = self._keys.for_data_path(self._config.other) if self._keys else None
+            command = calls.ReceiveStream(
+                Path(through(self._root)),
+                message.token,
+                message.epoch,
+                self._receiver_folder,
+                self._config.exclude,
+                tls,
+            )
             with sock:
-                await child.do("receive", sock.fileno(), **arguments)
+                await command.send(child.do, sock.fileno())
         except FarmError as error:
             self._drop_peer(f"this node could not receive the primary's changes: {error}")
 
@@ -372,33 +365,36 @@ class SecondarySide:
             child, self._child = self._child, None
         await child.end()
 
-    def _on_event(self, child: ChildProcess, event: Message) -> None:
-        match event["type"]:
-            case "progress":
-                self.progress = PassProgress.read(event["progress"])
-                self._say({MESSAGE_NAME: "progress", "token": event["token"], "progress": event["progress"]})
-            case "found":
-                self._say({MESSAGE_NAME: "found", "token": event["token"], "findings": event["findings"]})
-            case "passed" if event["token"] in self._outcomes and not self._outcomes[event["token"]].done():
-                result = {name: event[name] for name in event.keys() - {"type", "token"}}
-                self._outcomes[event["token"]].set_result(result)
-            case "ended" | "gone" if child is self._child:
-                self._fail_outcomes("the receiving process ended")
-                why = f"the stream ended: {event.get('text') or 'the primary closed it'}"
-                if event.get("code") in NO_ROOM:
-                    self._snapshot.make_room()
+    def _on_event(self, child: ChildProcess, data: Message) -> None:
+        match event := calls.WorkerEvent.decode(data):
+            case calls.PassCounted():
+                self.progress = PassProgress.read(event.progress)
+                self._say(messages.TargetCounted(event).encode())
+            case calls.PassFound():
+                self._say(messages.TargetFound(event).encode())
+            case calls.PassEnded(token) if token in self._outcomes and not self._outcomes[token].done():
+                self._outcomes[token].set_result(event)
+            case calls.StreamEnded() if child is self._child:
                 # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
-                wait_s = self._config.peer_timeout_s if event["type"] == "ended" else 0.0
-                asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
+                self._lose_stream(child, event.text, self._config.peer_timeout_s)
+                if event.code in NO_ROOM:
+                    self._snapshot.make_room()
+            case calls.WorkerGone() if child is self._child:
+                self._lose_stream(child, "", 0.0)
+
+    def _lose_stream(self, child: ChildProcess, cause: str, wait_s: float) -> None:
+        self._fail_outcomes("the receiving process ended")
+        why = f"the stream ended: {cause or 'the primary closed it'}"
+        asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
 
     def _stream_ended(self, child: ChildProcess, why: str) -> None:
         if child is self._child and child is not self._replaced:
             self._drop_peer(why)
 
 
-def _own_error(answer: Message) -> str:
+def _own_error(answer: calls.PassEnded) -> str:
     """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
-    return "" if answer.get("failed_on_source") else str(answer.get("error", ""))
+    return "" if answer.failed_on_source else answer.error or ""
 
 
 def _setting(shape: Message, name: str) -> str:

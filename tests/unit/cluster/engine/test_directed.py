@@ -259,7 +259,7 @@ def test_the_engine_hears_of_interfaces_by_name_although_farm_toml_has_none() ->
     found = replace(unnamed, interfaces=("eth7",))
     keeper = EngineSupervisor(configs, found, lambda _: None, lambda *_: None, PlainProcesses())
     asyncio.run(keeper._send_places(cast(Line, SimpleNamespace(ask=ask))))
-    assert asked[0]["interfaces"] == ("eth7",)
+    assert asked[0]["interfaces"] == ["eth7"]
 
 
 class Wire:
@@ -353,5 +353,5 @@ def test_a_node_that_is_not_the_spokesman_answers_a_claim_only_with_a_virtual_ma
     one = Announcer(Whereabouts((IPv4Address("192.0.2.1"),), ("eth0",), virtual_mac), lambda: True, lambda: False)
     announced: list[bool] = []
     monkeypatch.setattr(one, "announce", lambda: announced.append(True))
-    one.obey({"claimed": True, "spokesman_only": spokesman_only})
+    one.contradict(spokesman_only=spokesman_only)
     assert bool(announced) == answers

@@ -15,12 +15,13 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line
 from farmd.cluster.engine.net.receiver import Budget, Receiver
 from farmd.cluster.engine.net.source_filter import accept_numbered
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import HEADER, MAGIC, DropReason, Frame, cluster_id
-from farmd.cluster.engine.report import EngineReport, decode_report
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm import reader
@@ -66,7 +67,7 @@ class Target:
             answer = await link.ask("report", within_s=20)
             link.close()
             await listener
-            return decode_report(answer["report"])
+            return from_json(EngineReport, answer["report"])
 
         return asyncio.run(ask())
 

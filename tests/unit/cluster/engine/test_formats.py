@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from farmd.cluster.engine.report import EngineReport, PeerReport, decode_report, encode_report
+from farmd.base.net.codec import from_json, to_json
+from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.messages import (
     Ask,
@@ -119,16 +120,16 @@ def test_messages_of_the_next_release_are_read_as_far_as_they_are_known() -> Non
 
 
 def test_a_running_engine_of_the_last_release_is_understood() -> None:
-    assert decode_report(json.loads(REPORTED)) == REPORT
+    assert from_json(EngineReport, json.loads(REPORTED)) == REPORT
 
 
 def test_a_warning_keeps_its_code_and_one_of_the_next_release_its_words() -> None:
     report = replace(REPORT, warnings=(NO_REAL_TIME(cause="no right"),))
-    sent = json.loads(json.dumps(encode_report(report)))
-    assert decode_report(sent).warnings == report.warnings
+    sent = json.loads(json.dumps(to_json(report)))
+    assert from_json(EngineReport, sent).warnings == report.warnings
 
     sent["findings"][0]["code"] = "comes-later"
-    assert [str(one) for one in decode_report(sent).warnings] == [str(report.warnings[0])]
+    assert [str(one) for one in from_json(EngineReport, sent).warnings] == [str(report.warnings[0])]
 
 
 def test_a_voters_roll_on_the_disk_is_read() -> None:

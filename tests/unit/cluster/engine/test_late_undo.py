@@ -15,6 +15,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.calls import GetReport, OfferConfigs
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.late_undo import LATE_NS, should_step_aside
 from farmd.cluster.engine.unattended import Unattended
@@ -65,16 +66,16 @@ def test_the_engine_steps_aside_from_when_it_is_late_until_a_farmd_offers_the_un
     async def scene() -> None:
         watch = Unattended(Mock(), node, LATE, {}, Mock(), Mock(), Mock())
 
-        def is_unfit_after(what: str, **arguments: int) -> bool:
-            watch.hear(what, arguments)
+        def is_unfit_after(call) -> bool:
+            watch.hear(call)
             watch._poll_again()
             return watch.is_unfit
 
-        assert not is_unfit_after("offer"), "an ordinary change waits for every node"
-        assert not is_unfit_after("offer", undo_due_ns=boot_ns())
-        assert is_unfit_after("offer", undo_due_ns=boot_ns() - LATE_NS)
-        assert is_unfit_after("report"), "a farmd with a full disk still talks"
-        assert not is_unfit_after("offer")
+        assert not is_unfit_after(OfferConfigs([], "")), "an ordinary change waits for every node"
+        assert not is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns()))
+        assert is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns() - LATE_NS))
+        assert is_unfit_after(GetReport()), "a farmd with a full disk still talks"
+        assert not is_unfit_after(OfferConfigs([], ""))
 
     asyncio.run(scene())
 
@@ -103,16 +104,16 @@ def test_farmd_tells_its_engine_when_the_undo_is_due_and_knows_when_it_is_stuck(
         newest = loaded(unconfirmed)
         return LocalConfigs(in_force, newest, ConfigStore(tmp_path), None, undo=ConfigUndo.read(newest.config))
 
-    assert 30 * 10**9 < configs().offer()["undo_due_ns"] - boot_ns() <= 60 * 10**9
+    assert 30 * 10**9 < configs().offer().undo_due_ns - boot_ns() <= 60 * 10**9
 
     before = keeper.archive.before(keeper.newest())
     assert before is not None
     keeper.archive.add(keeper.newest().taken_back(before))
-    assert configs().offer()["undo_due_ns"] <= boot_ns(), "the undo is archived, but its files are not in their place"
+    assert configs().offer().undo_due_ns <= boot_ns(), "the undo is archived, but its files are not in their place"
 
     asyncio.run(keeper._finish())
-    assert "undo_due_ns" not in configs().offer()
-    assert "undo" in configs().offer()
+    assert configs().offer().undo_due_ns is None
+    assert configs().offer().is_undo
     later_ns = boot_ns() + 2 * LATE_NS
     assert (configs().is_undo_stuck(boot_ns()), configs().is_undo_stuck(later_ns)) == (False, True)
 

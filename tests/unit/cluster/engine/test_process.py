@@ -15,6 +15,7 @@ import pytest
 
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine import process as engine_room
+from farmd.cluster.engine.calls import OfferConfigs
 from farmd.cluster.engine.config_store import EngineStart
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.net.transport import Transport
@@ -145,7 +146,7 @@ def test_an_engine_can_name_a_member_that_came_after_its_start(tmp_path: Path, m
 
     async def scene() -> None:
         engine = engine_of(config, Filter(), transport)
-        engine._offer(1, {"terms": [grown.encode()], "keys": ring.render()})
+        engine._offer(1, OfferConfigs([grown], ring.render()))
         assert (engine._receiver._name(newcomer.id), engine._receiver._name(NodeId(9))) == ("node6", "node 9")
 
     asyncio.run(scene())

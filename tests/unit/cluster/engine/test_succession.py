@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, FarmError
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line
-from farmd.cluster.engine.report import EngineReport, decode_report
+from farmd.cluster.engine.report import EngineReport
 from farmd.host.launch import reap
 from tests.unit.alone import write_farm
 from tests.unit.cluster.engine.test_surprises import engine
@@ -32,7 +33,7 @@ async def line_to(path: Path, other_than: int = 0) -> Line:
 async def report(link: Line, *, serves: bool = False) -> EngineReport:
     async with asyncio.timeout(60):
         while True:
-            found = decode_report((await link.ask("report"))["report"])
+            found = from_json(EngineReport, (await link.ask("report"))["report"])
             if not serves or (found.deadline_ns > found.at_ns and all(planes.own for planes in found.planes)):
                 return found
             await asyncio.sleep(0.05)

@@ -18,12 +18,13 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line, LineServer
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import HEADER, MAX_DATAGRAM, Channel, Dropped
-from farmd.cluster.engine.report import decode_report
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.cluster.protocol.values.messages import Fetch
@@ -63,7 +64,7 @@ async def serves(path: Path) -> bool:
             link = await Line.connect(path, "the engine")
         listener = asyncio.create_task(link.listen(lambda _: None))
         await asyncio.sleep(3)  # longer than the restart wait and a lease
-        report = decode_report((await link.ask("report"))["report"])
+        report = from_json(EngineReport, (await link.ask("report"))["report"])
         link.close()
         await listener
     return report.deadline_ns > report.at_ns and all(planes.own for planes in report.planes)

@@ -211,7 +211,7 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
     async def ask(_: str, **grant: int) -> dict[str, int]:
         keeper.wake()
         grants.extend([grant["until_ns"]] if grant else [])
-        return {} if grant else {"boot": next(boots), "wanted": True}
+        return {"boot": 1 if grant else next(boots), "wanted": True}
 
     engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
     keeper = ThirdVoteController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)

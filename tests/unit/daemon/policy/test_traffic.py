@@ -7,7 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.clock import boot_ns, utc_of_boot_ns
-from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
+from farmd.base.net.codec import from_json, to_json
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.policy.explain import _why
 from farmd.daemon.policy.status import LocalFacts, farm_status
@@ -31,7 +32,7 @@ def report(said: dict[NodeId, tuple[Unavailability, ...]], missing: dict[int, in
     view = successor(before.view, before.view.ballot, before.view.members, hindered=hindered)
     peers = tuple(replace(peer, hindered=said.get(peer.id, ())) for peer in before.peers)
     made = replace(before, view=view, peers=peers, missing=missing)
-    assert decode_report(encode_report(made)) == made
+    assert from_json(EngineReport, to_json(made)) == made
     return made
 
 

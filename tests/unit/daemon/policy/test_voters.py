@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
+from farmd.base.net.codec import from_json, to_json
 from farmd.cli.cluster import configuration
 from farmd.cli.report.status import _facts
 from farmd.cli.session import Session
-from farmd.cluster.engine.report import EngineReport, decode_report, encode_report
+from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.operations import VOTERS_LATE
@@ -39,7 +40,7 @@ def report(*lists: set[int], late: tuple[int, ...] = (), for_s: int = 6, away: t
 
 def shown(told: EngineReport) -> FarmStatus:
     """The status, after the report has gone from the engine to the daemon."""
-    told = decode_report(json.loads(json.dumps(encode_report(told))))
+    told = from_json(EngineReport, json.loads(json.dumps(to_json(told))))
     return farm_status(farms.config(), told, NOW_NS, LocalFacts(()))
 
 

@@ -77,10 +77,11 @@ from farmd.mirror.protocol.events import (
     Requested,
     ServingEnded,
 )
-from farmd.mirror.protocol.messages import Hello, TargetReady, encode
+from farmd.mirror.protocol.messages import Hello, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
+from farmd.mirror.resync.log_resync import LogResyncResult
 from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
 from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
@@ -138,7 +139,7 @@ class _Connection(Control):
     async def listen(self, on_message: Callable[[Message], None]) -> str:
         self.hear = on_message
         for message in self._first:
-            on_message({"core": encode(message)})
+            on_message({"core": message.encode()})
         never: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         return await never
 
@@ -169,7 +170,7 @@ def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primar
 
 def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
     """The model's mutant `LATE_MESSAGES`: a late DONE made a half-synced copy look whole."""
-    ready, events, old, new = {"core": encode(TargetReady())}, list[MirrorInput](), _Connection(), _Connection()
+    ready, events, old, new = {"core": TargetReady().encode()}, list[MirrorInput](), _Connection(), _Connection()
 
     async def check() -> None:
         agent = _agent(tmp_path)
@@ -253,11 +254,11 @@ def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once()
             for size, fd in enumerate(files):
                 os.ftruncate(fd, size)
             asked = asyncio.gather(
-                *(line.ask("sizes", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
+                *(line.ask("thaw", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
             )
             await asyncio.sleep(0)  # All are sent before the child reads the first.
             child = ChildLoop(theirs)
-            child._commands = {"sizes": sizes}
+            child._mounting.answer = sizes
             working = asyncio.create_task(asyncio.to_thread(child.run))
             try:
                 assert [answer["sizes"] for answer in await asked] == wanted
@@ -297,7 +298,7 @@ def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
     async def check() -> None:
         side = _agent(tmp_path).primary
         side._post, side._child, side._config = events.append, AsyncMock(), replace(CONFIG, peer_timeout_s=0.001)
-        asyncio.get_running_loop().call_later(0.2, side._long_commands.end, {"type": "checkpoint"})
+        asyncio.get_running_loop().call_later(0.2, side._on_event, side._child, {"type": "checkpoint"})
         await side.checkpoint(1)
 
     asyncio.run(check())
@@ -348,10 +349,10 @@ def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) 
     async def call(*_: object) -> Any:
         return socket.socket()
 
-    async def resync_from_log(link: Any, stream: Any, token: int, epoch: int, rate_bytes_s: int) -> dict[str, Any]:
+    async def resync_from_log(link: Any, stream: Any, token: int, epoch: int, rate_bytes_s: int):
         rates.append(rate_bytes_s)
         await resync.limit(7_000_000)
-        return {"rounds": 1, "bytes_moved": 0, "files": 0, "seconds": 0.0}
+        return LogResyncResult()
 
     async def no() -> bool:
         return False

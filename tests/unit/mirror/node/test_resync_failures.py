@@ -15,6 +15,8 @@ from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED
 from farmd.findings.catalogue.resync import PASS_FAILED
 from farmd.mirror.node import status
+from farmd.mirror.node.local.worker_calls import PassEnded
+from farmd.mirror.node.peer_messages import TargetEnded
 from farmd.mirror.node.replication.resync import Resync
 from farmd.mirror.node.replication.secondary import SecondarySide
 from tests.raising import raises_variant
@@ -27,7 +29,9 @@ def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_sou
     async def story() -> None:
         resync = Resync(CONFIG, None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
         async with resync._expecting_answer(1):
-            resync._on_answer({"token": 1, "error": "the peer: it has ended", "failed_on_source": failed_on_source})
+            resync._on_answer(
+                TargetEnded(PassEnded(1, error="the peer: it has ended", failed_on_source=failed_on_source))
+            )
             raise PASS_FAILED.error(path="/srv/db", cause="it has ended", remedy="Fix that")
 
     with raises_variant(kind, cause="it has ended"):
@@ -39,6 +43,6 @@ def test_the_target_blames_its_disk_but_not_for_a_lost_connection(code: int, mon
     """A primary whose resync fails sends the administrator to the target's status, which must name the bad disk."""
     monkeypatch.setattr(status, "_peer_may_serve", lambda _: True)
     agent = Mock()
-    SecondarySide._distrust_if_failed(agent.secondary, {"error": str(OSError(code, os.strerror(code)))})
+    SecondarySide._distrust_if_failed(agent.secondary, PassEnded(1, error=str(OSError(code, os.strerror(code)))))
     assert (os.strerror(code) in str(status._failed_resync(agent))) == (code != errno.ECONNRESET)
     assert agent.secondary._journal.distrust.called == (code == errno.EIO)
