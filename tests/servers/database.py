@@ -151,15 +151,13 @@ def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:
     add_database(lab)
 
 
-def protected(make_servers) -> Lab:
-    """Return a clone of three servers as `protect` leaves them."""
-    lab = make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=protect)
-    in_order(lab, "node1")
-    return lab
+def cloned_farm(make_servers) -> Lab:
+    """Return a farm of three servers that have PostgreSQL, and no module yet."""
+    return make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=form_farm)
 
 
 def add_database(lab: Lab) -> None:
-    """The same in a farm that is there."""
+    """As `protect`, in a farm that is there."""
     must(lab, "node1", "sh", "-c", PREPARE)
     must(lab, "node1", "systemctl", "restart", "postgresql@15-main")
     assert sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11") == "CREATE TABLE\n"

@@ -51,11 +51,8 @@ def add_under_load(lab: Lab, folder: Path) -> None:
     print(json.loads(must(lab, "node1", "farmctl", "--json", "mirror", "status", "db"))["data"]["last_resync"])
 
 
-def test_the_other_server_gets_all_rows_while_clients_write(
-    make_servers: MakeServers, package: Path, tmp_path: Path
-) -> None:
-    lab = make_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
-    database.form_farm(lab, package)
+def test_the_other_server_gets_all_rows_while_clients_write(make_servers: MakeServers, tmp_path: Path) -> None:
+    lab = database.cloned_farm(make_servers)
     fill(lab)
     add_under_load(lab, tmp_path)
     count = "SELECT (SELECT count(*) FROM bulk), (SELECT count(*) FROM t)"
@@ -66,9 +63,8 @@ def test_the_other_server_gets_all_rows_while_clients_write(
     assert sql(lab, count) == rows
 
 
-def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers: MakeServers, package: Path) -> None:
-    lab = make_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
-    database.form_farm(lab, package)
+def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers: MakeServers) -> None:
+    lab = database.cloned_farm(make_servers)
     must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
     database.add_module(lab, "postgresql", "db", "")
     must(lab, "node1", "mv", "/etc/farmd/modules/db", "/var/tmp")

@@ -28,9 +28,9 @@ mishap = pytest.mark.rotates(2, group="mishap")
 
 
 @pytest.fixture(scope="module")
-def lab(module_servers: MakeServers, package: Path) -> Lab:
-    lab = module_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
-    database.protect(lab, package)
+def lab(module_servers: MakeServers) -> Lab:
+    lab = database.cloned_farm(module_servers)
+    database.add_database(lab)
     return lab
 
 

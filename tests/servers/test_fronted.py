@@ -65,9 +65,9 @@ default-server on-marked-down shutdown-sessions
 """
 
 
-def test_clients_of_pgbouncer_see_no_error_in_a_swap(make_servers: MakeServers, package: Path, tmp_path: Path) -> None:
-    lab = make_servers(len(NODES), clients=1, packages=database.PACKAGES)
-    database.protect(lab, package)
+def test_clients_of_pgbouncer_see_no_error_in_a_swap(make_servers: MakeServers, tmp_path: Path) -> None:
+    lab = database.cloned_farm(make_servers)
+    database.add_database(lab)
     start_pgbouncer(lab, tmp_path)
     add_scripts(lab)
 

@@ -21,9 +21,8 @@ OLD = "SELECT count(*) FROM old"
 
 
 @pytest.fixture(scope="module")
-def lab(module_servers: MakeServers, package: Path) -> Lab:
-    lab = module_servers(len(database.NODES), clients=1, packages=database.PACKAGES)
-    database.form_farm(lab, package)
+def lab(module_servers: MakeServers) -> Lab:
+    lab = database.cloned_farm(module_servers)
     must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
     sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
     sql(lab, "CREATE TABLE old AS SELECT generate_series(1, 1000)", "10.77.0.11")
