@@ -25,7 +25,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
 
 pytestmark = pytest.mark.lab
-mishap = pytest.mark.rotates(2, group="mishap")
+variant = pytest.mark.rotates(2, group="variant")
 
 NODES = ["node1", "node2", "node3"]
 
@@ -83,7 +83,7 @@ def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
         Farm(lab).wait_serving(NODES, seconds=60)
 
 
-@mishap
+@variant
 def test_a_server_whose_interface_has_another_name_serves_again(lab: Lab) -> None:
     with nobody_notices(lab, but="node3"):
         ctl(lab, "node3", "drain", "node3", "--no-wait")
@@ -122,6 +122,7 @@ def ended(lab: Lab, ask: Callable) -> dict:
     return data
 
 
+@variant
 def test_another_version_comes_server_by_server_from_the_console(lab: Lab, package: Path, tmp_path: Path) -> None:
     lab.server("node1").path("/var/tmp/new.deb").write_bytes(newer(package, tmp_path).read_bytes())
     password = json.loads(ctl(lab, "node1", "--json", "user", "add", "ops"))["data"]["password"]
@@ -142,17 +143,18 @@ def test_another_version_comes_server_by_server_from_the_console(lab: Lab, packa
         assert "9.9.9" in lab.server(node).run(["dpkg-query", "--show", "farmd"]).stdout
 
 
-@mishap
+@variant
 def test_a_version_that_does_not_serve_goes_back_by_itself(lab: Lab, package: Path, tmp_path: Path) -> None:
     file = newer(package, tmp_path, version="9.9.10", breaks=True)
     lab.server("node1").path("/var/tmp/bad.deb").write_bytes(file.read_bytes())
+    before = lab.server("node1").run(["dpkg-query", "--show", "farmd"]).stdout
 
     refused = lab.server("node1").run(["farmctl", "upgrade", "/var/tmp/bad.deb"])
 
     assert refused.returncode != 0
     assert "went back" in refused.stderr
     for node in NODES:
-        assert "9.9.9\n" in lab.server(node).run(["dpkg-query", "--show", "farmd"]).stdout
+        assert lab.server(node).run(["dpkg-query", "--show", "farmd"]).stdout == before
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
@@ -163,7 +165,7 @@ def test_a_reboot_gives_its_clients_away_first(lab: Lab) -> None:
     Farm(lab).wait("it is logged", lambda: "leave.requested" in {one["type"] for one in Farm(lab).events("node2")})
 
 
-@mishap
+@variant
 def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> None:
     lab.server("node3").run(["sh", "-c", "echo '[[rule' >>/etc/farmd/farm.toml"])  # An edit that nobody applied.
     ctl(lab, "node3", "leave")
@@ -186,7 +188,7 @@ def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> N
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
-@mishap
+@variant
 def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     def leaves() -> bool:
         return "node2 leaves the farm" in lab.server("node1").run(["farmctl", "status"]).stdout
@@ -201,7 +203,7 @@ def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     Farm(lab).wait_serving(NODES, seconds=120)
 
 
-@mishap
+@variant
 def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     lab.power("node3", Power.CUT)
     Farm(lab).wait_serving(NODES[:2], seconds=60)
@@ -216,7 +218,7 @@ def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
     Farm(lab).wait_serving(NODES, seconds=60)
 
 
-@mishap
+@variant
 def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
     for node in NODES[1:]:
         lab.power(node, Power.CUT)

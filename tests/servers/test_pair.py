@@ -17,7 +17,7 @@ from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.test_cluster import ctl, wipe
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="pairs", by="file")]
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
 
 NODES = ["node1", "node2"]
 

@@ -16,7 +16,7 @@ from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter, asking
 from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, get_power, lose_power, must, wait_listed
 
-pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="pairs", by="file")]
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
 
 PORTS = {"one": 8081, "two": 8082}
 HOME = dict(zip(PORTS, PAIR, strict=True))
