@@ -22,6 +22,7 @@ from farmd.daemon.network import firewall
 from farmd.daemon.network.firewall import FirewallMonitor, others_in_turn, served_ports
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.finding import Diagnosis, Level
+from farmd.findings.verdict import HealthVerdict
 from tests.unit import farms
 
 NAMES = ("node1", "node3")
@@ -113,19 +114,15 @@ def test_the_port_of_a_mirror_module_is_tried_on_its_standby_too() -> None:
 
 
 def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytest.MonkeyPatch) -> None:
-    port, client = firewall._closed_port("node2", 5432), Mock()
-    problem = firewall._finding(port).as_problem()
-    client.status().data = {"ports": [port], "problems": [{"text": "another one"}, problem]}
-    monkeypatch.setattr(ask_farm, "Client", lambda *_: client)
-    for other_checks in ("_guarded", "_data_path"):
-        monkeypatch.setattr(examine, other_checks, lambda *_: ())
-    assert list(examine.examine(farms.config())) == [
-        Diagnosis("firewall", Level.FAIL, problem["text"], problem["next_step"])
+    problem = firewall._finding(firewall._closed_port("node2", 5432)).as_problem()
+    store = {"severity": "error", "text": "full", "next_step": "Fix", "order": "third-vote"}
+    health = HealthVerdict(problems=[{"severity": "error", "text": "another one"}, problem, store])
+    monkeypatch.setattr(ask_farm, "cluster_verdict", lambda _: health)
+
+    assert list(examine.of_cluster(farms.config(), has_failed=True)) == [
+        Diagnosis("firewall", Level.FAIL, problem["text"], problem["next_step"]),
+        Diagnosis("third-vote", Level.FAIL, "full", "Fix"),
     ]
-    client.status().data["problems"] = [
-        {"severity": "error", "text": "full", "next_step": "Fix", "order": "third-vote"}
-    ]
-    assert list(examine.examine(farms.config())) == [Diagnosis("third-vote", Level.FAIL, "full", "Fix")]
 
 
 def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> None:
