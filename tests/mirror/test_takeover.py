@@ -209,9 +209,12 @@ def test_promotion_right_behind_the_death_of_a_data_path(who: int) -> None:
 
 
 STRANGERS = """
-import resource, socket, sys
+import resource, socket, sys, time
 resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))
-silent = [socket.create_connection((sys.argv[1], 7800), 10) for _ in range(1500)]
+silent = []
+for _ in range(1500):
+    silent.append(socket.create_connection((sys.argv[1], 7800), 60))
+    time.sleep(0.002)  # Each time the port's backlog overflows, TCP waits for a second.
 print("there", flush=True)
 sys.stdin.read()
 """
