@@ -14,10 +14,10 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 _MODULE = """
 [[vip]]
-address = "10.77.0.100"
+address = "10.77.0.101"
 
 [[rule]]
-port = 8090
+port = 80
 
 [[check]]
 tcp = "127.0.0.1:80"
