@@ -93,7 +93,6 @@ def cloud(make_farm: MakeFarm) -> Iterator[Cloud]:
         assert not any(TOKEN in (farm.lab.plan.directory / node / "farmd.log").read_text() for node in NODES)
 
 
-@pytest.mark.rotates(1, group="faults")
 def test_the_route_follows_the_owner_and_is_repaired_without_a_restart(cloud: Cloud) -> None:
     farm, api = cloud.farm, cloud.api
     with described_on_failure(farm):
@@ -129,7 +128,6 @@ def test_the_route_follows_the_owner_and_is_repaired_without_a_restart(cloud: Cl
         assert cloud.answers() == second
 
 
-@pytest.mark.rotates(1, group="faults")
 def test_an_api_that_refuses_moves_nothing_and_a_standby_with_a_bad_token_is_passed_over(cloud: Cloud) -> None:
     farm, api = cloud.farm, cloud.api
     with described_on_failure(farm):
