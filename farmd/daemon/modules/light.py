@@ -87,7 +87,8 @@ class SingleInstance(Controller, Placement):
         self._owned_s = time.monotonic()
         """When the module last had an owner."""
         self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)
-        self._announcer = Announcer(self._places, may=self._is_owner, speaks=self._is_owner)
+        self._announcer = Announcer(self._places, may=self._may_announce, speaks=self._may_announce)
+        self._gives_up = False
         self._announced: object = None
         self._hurries_until_s = 0.0
         self._seen = OwnerSeen(config.me.id, allowed=False, has_lease=False)
@@ -190,6 +191,7 @@ class SingleInstance(Controller, Placement):
             keeps = machine.runs and (seen.owners == {seen.me} or begins)
             keeps = keeps or (seen.me in seen.owners and able and allowed)
             serves, weight = bool(self._supervisor.serving) or keeps, self._preference.weight(seen)
+            self._gives_up = not serves
             await own_group(self._engine, self._config, report, self._group, serves, weight)
         await self._fail_back(report)
         if state := self._hook_state(report):
@@ -239,11 +241,15 @@ class SingleInstance(Controller, Placement):
     def _is_owner(self) -> bool:
         return self._seen.has_lease and self._seen.owners == {self._seen.me}
 
+    def _may_announce(self) -> bool:
+        """An owner falls silent before it gives up its weight: it may learn too late that another has announced."""
+        return self._is_owner() and not self._gives_up
+
     def _announce(self, report: EngineReport) -> None:
         """Tell neighbours that floating VIPs are here. After any new view they may believe in another node."""
         if not self._places.vips:
             return
-        ballot = report.view.ballot if report.view and self._is_owner() else None
+        ballot = report.view.ballot if report.view and self._may_announce() else None
         if ballot not in (None, self._announced):
             self._announcer.announce()
         self._announced = ballot

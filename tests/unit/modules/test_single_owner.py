@@ -167,7 +167,9 @@ def test_a_failback_ends_the_job_before_the_better_node_gets_it() -> None:
     assert [job.poll(), job.poll()] == [{NodeId(0)}] * 2
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
+    assert job.module._announcer._may()
     assert job.poll() == set()
+    assert not job.module._announcer._may(), "it would call neighbours back from the next owner"
 
 
 def test_a_better_node_asks_the_owner_to_step_down_and_does_not_start_yet() -> None:
