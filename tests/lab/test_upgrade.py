@@ -37,8 +37,8 @@ def test_a_new_build_is_loaded_in_place_and_no_packet_is_lost(make_farm: MakeFar
     package = new_build(tmp_path, another_program)
     farm = make_farm()
     serve_echo(farm)
-    view = farm.status("node1")["view"]
     with traffic(farm) as running, numbered(farm) as stream:
+        view = farm.status("node1")["view"]
         before, began = running.tally(), time.time_ns()
         for node in NODES:
             counters, old = counted(farm, node), filters_of(farm, node)["eth0"]
@@ -65,8 +65,8 @@ def test_nobody_notices_a_build_whose_maps_have_another_layout(make_farm: MakeFa
     package = new_build(tmp_path, another_layout)
     farm = make_farm()
     serve_echo(farm)
-    view = farm.status("node1")["view"]
     with traffic(farm) as running, numbered(farm) as stream:
+        view = farm.status("node1")["view"]
         before, began = running.tally(), time.time_ns()
         for node in NODES:
             last = farm.last_event(node)
