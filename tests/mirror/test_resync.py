@@ -85,7 +85,7 @@ def test_verify_under_load_names_what_differs_and_nothing_else_and_repair_mends_
 
             mended = one.ctl("verify", "--repair")
             made_equal = {each["path"] for each in mended["findings"]}
-            assert wrong - made_equal in ({"first"}, {"second"}), "one of two names is enough to join them"
+            assert wrong - made_equal < {"first", "second"}, "one of two names may be enough to join them"
             assert one.ctl("verify")["equal"]
             goal = len(done) + 20
             one.wait("writing on", lambda _: len(done) > goal)

@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 # The ext4 hides the tmpfs that has its image. With `discard`, a deleted file gives its memory back.
+# The fixed `hash_seed` lists names in the same order in each run, so that a failure can be repeated.
 _MOUNT = """
 mount -t tmpfs -o size=8G scratch "$0"
-mkfs.ext4 -q -b 4096 -E lazy_journal_init=1 "$0/image" 8G >/dev/null
+mkfs.ext4 -q -b 4096 -E lazy_journal_init=1,hash_seed=11111111-1111-1111-1111-111111111111 "$0/image" 8G >/dev/null
 mount -o loop,discard,noinit_itable "$0/image" "$0"
 chmod 1777 "$0"
 """
