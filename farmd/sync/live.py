@@ -158,6 +158,19 @@ class LiveDirectory:
             if trees.is_excluded(self.patterns, name) and name != _STAGE:
                 yield name, entry
 
+    def lost_exclusions(self, changes: Changes) -> Iterator[tuple[str, str]]:
+        """Yield the old and new name of each entry that a renamed directory has taken out of an excluded path."""
+        if not (paths := tuple(one for one in self.config.exclude if "/" in one)):
+            return
+        removed = [name for name, kind in changes.items() if kind is ChangeKind.REMOVED]
+        folders = [name for name in removed if trees.is_directory(self._tree, name)]
+        for top, kind in changes.items() if folders else ():
+            if kind is ChangeKind.ADDED and trees.is_directory(self.real, top):
+                for new, _ in trees.walk(self.real, top, self.patterns):
+                    for old in (folder + new.removeprefix(top) for folder in folders):
+                        if trees.is_excluded(paths, old) and not trees.is_excluded(self.patterns, new):
+                            yield old, new
+
     # -- how it gets another version --------------------------------------------------------------------------------
 
     def stage(self, todo: Changes, progress: Callable[[int], None]) -> list[str]:

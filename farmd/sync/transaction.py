@@ -17,7 +17,13 @@ from pathlib import Path
 from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
-from farmd.findings.catalogue.sync import SYNC_CONFLICT, SYNC_FAILED, SYNC_FIRST_CONFLICT, SYNC_INVALID
+from farmd.findings.catalogue.sync import (
+    SYNC_CONFLICT,
+    SYNC_EXCLUSION_LOST,
+    SYNC_FAILED,
+    SYNC_FIRST_CONFLICT,
+    SYNC_INVALID,
+)
 from farmd.sync import copying, trees
 from farmd.sync.changes import (
     ChangeKind,
@@ -26,6 +32,7 @@ from farmd.sync.changes import (
     is_within,
     merged,
     overwritten,
+    readable,
     significant,
     some_names,
     whole,
@@ -94,6 +101,8 @@ class Transaction:
         """From this node's directory."""
         with self._node.failing(tree.path):
             tree.live.locate()
+            for old, new in tree.live.lost_exclusions(changes or {}):  # A rollback would delete it on all nodes.
+                raise SYNC_EXCLUSION_LOST.error(path=tree.path, old=readable(old), new=readable(new))
             self._begin(_PathPlan(tree, version, changes, is_live=True))
             self._copy(tree, tree.live.real, changes)
             trees.flush(tree.store.tree, trees.covered(tree.store.tree, changes))

@@ -123,6 +123,12 @@ SYNC_INVALID = refusal(
     "`{command}` rejects the new version on {me}: {said}",
     _NOTHING + ". Fix that, and publish again",
 )
+SYNC_EXCLUSION_LOST = refusal(
+    "sync-exclusion-lost",
+    "{path}",
+    "{new} would be published, but was excluded as {old} before its directory was renamed",
+    _NOTHING + ". Change `exclude` in farm.toml so that it names the new path instead, or rename the directory back",
+)
 SYNC_UNKNOWN_OWNER = refusal(
     "sync-unknown-owner",
     "{path}",

@@ -60,6 +60,23 @@ def test_nothing_follows_to_a_name_that_would_be_published(cluster):
     assert kept(two, "img/private") == ["secret"]
 
 
+def test_a_rename_does_not_publish_what_was_excluded_by_its_path(cluster):
+    one, two = cluster.agents
+    one.write("img/private/photo", "secret")
+    (one.site / "img").rename(one.site / "pictures")
+
+    with pytest.raises(FarmError) as refused:
+        one.do()
+
+    assert "pictures/private" in str(refused.value)
+    assert not (two.site / "pictures").exists()
+    (one.site / "pictures").rename(one.site / "img")
+    one.write("new.html", "new")
+    one.do()
+    assert (one.site / "img/private/photo").read_text() == "secret"
+    assert (two.site / "new.html").exists()
+
+
 @pytest.mark.parametrize("successor", ["nothing", "file", "link", "other directory"])
 def test_an_upload_under_way_is_set_aside_and_the_command_says_where(cluster, successor):
     one, two = cluster.agents
