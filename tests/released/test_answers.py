@@ -79,8 +79,9 @@ def test_the_verdict_undoes_no_upgrade_while_a_node_is_down():
 @pytest.mark.long
 def test_a_real_farm_answers_with_all_released_keys_and_undoes_no_upgrade(recorded, make_farm, capsys):  # noqa: F811
     """`tests/servers/test_previous.py` does the same for a database, and for what needs a package."""
-    farm = make_farm(nodes=2)
-    client, released = farm.lab.api("node1"), recordings.answers(recorded, "farm")["node1"]
+    released = recordings.answers(recorded, "farm")["node1"]
+    farm = make_farm(nodes=len(released["/v1/status"]["data"]["members"]))  # Some keys are names of nodes.
+    client = farm.lab.api("node1")
     farm.wait(
         "node1 has no problem with its rules", lambda: all(one["served"] for one in client.status().data["services"])
     )
