@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps a command of the first release working: see `witness`."""
+"""Keeps a command of release a8d736c1 working: see `witness`."""

@@ -33,7 +33,7 @@ class AgentPeer(TypedDict, total=False):
     address: str
     primary: bool | None
     consistent: bool | None
-    uptodate: bool | None  # The first release's name for `consistent`.
+    uptodate: bool | None  # The name of `consistent` in release a8d736c1.
     generation: str | None
     full: bool | None
     old_application: bool
@@ -105,7 +105,7 @@ class AgentStatus(TypedDict, total=False):
     last_resync: Any
     last_promotion_ms: Any
 
-    # The first release's names for `consistent` and `data_path_pid`.
+    # The names of `consistent` and `data_path_pid` in release a8d736c1.
     uptodate: bool
     engine_pid: int | None
 

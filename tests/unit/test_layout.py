@@ -33,10 +33,11 @@ _BELOW_MODULES = _RUNTIME | {"daemon.changes", "daemon.network", "daemon.mirrors
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
-    "model.errors": {"base"},  # The first release had the errors here.
+    "model.errors": {"base"},  # Release a8d736c1 had the errors here.
     "base": {"model"},
     "findings": {"model", "base"},
     "config": {"model", "base", "findings"},
+    "compat": set(),  # Each file is in the layer of whoever imports it: see `_layer_imports`.
     "client": COMMON,
     "filter": COMMON,
     "host": COMMON,
@@ -54,7 +55,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "sync": COMMON | {"channel", "trees"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
-    "mirrord": {"registers"},  # An alias for the first release.
+    "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
     "stories": COMMON,
     "metrics": COMMON | {"client"},
@@ -193,13 +194,22 @@ def _shown(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
 
+def _layer_imports(path: Path) -> Iterator[tuple[str, int]]:
+    """The imports of a file, with each file of `compat` replaced by what that imports."""
+    for module, line in _imports(path):
+        if _package(module) == "compat":
+            yield from ((inner, line) for inner, _ in _layer_imports(ROOT / f"farmd/compat/{module.split('.')[2]}.py"))
+        else:
+            yield module, line
+
+
 def test_packages_import_only_their_lower_layers() -> None:
     wrong = []
     for path in PACKAGE:
         here = _package(_module(path))
-        if here is None:
+        if here in {None, "compat"}:
             continue
-        for module, line in _imports(path):
+        for module, line in _layer_imports(path):
             there = _package(module)
             if there not in {None, here} | MAY_IMPORT[here]:
                 wrong.append(f"{_shown(path)}:{line}: {here} imports {module}")

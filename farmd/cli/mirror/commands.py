@@ -19,7 +19,7 @@ from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.mirror.directories import directories_of
 from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
-from farmd.cli.mirror.state_option import with_state
+from farmd.compat.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
@@ -182,7 +182,7 @@ def cover(
 
     for name in mirror_names(state):
         with suppress(FarmError):  # `cover_all` reports it.
-            load(state / name)  # This migrates the settings of the first release, if farmd has not yet.
+            load(state / name)  # This migrates the settings of release a8d736c1, if farmd has not yet.
     flag_uncovered_copies(state.resolve(), at_boot=at_boot)
     found = list(cover_all(state.resolve()))
     covered = [path for path, error in found if error is None]

@@ -27,7 +27,7 @@ from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
-from farmd.daemon.mirrors.first_release import FirstAgent
+from farmd.compat.mirror_agent import FirstAgent
 from farmd.daemon.mirrors.status import (
     ServerNames,
     awaits_peer,

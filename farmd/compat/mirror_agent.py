@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Notices and stops an agent of the first release, which no farmd has started. It speaks HTTP on its own socket."""
+"""Notices and stops an agent of release a8d736c1, which no farmd has started. It speaks HTTP on its own socket."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _STOP_S = 60.0
 
 
 class FirstAgent(Client):
-    """The agent of the first release for the mirror in `folder`, if there is one."""
+    """The agent of release a8d736c1 for the mirror in `folder`, if there is one."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder / FIRST_SOCKET, _STOP_S)

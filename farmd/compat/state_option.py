@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl mirror VERB --state FOLDER`, for scripts of the first release, whose mirrors needed no farmd.
+"""`farmctl mirror VERB --state FOLDER`, for scripts of release a8d736c1, whose mirrors needed no farmd.
 
 If no farmd keeps the mirrors in FOLDER, one is started for the time of the command. Agents outlive it.
 """
