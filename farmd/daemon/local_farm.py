@@ -12,7 +12,6 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
@@ -55,6 +54,7 @@ from farmd.filter.lone_fence import LoneFence
 from farmd.host.frames import reach
 from farmd.host.net import listeners
 from farmd.host.vips.early_bind import end_early_bind
+from farmd.model.events import EventType
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View

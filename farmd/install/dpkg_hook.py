@@ -23,6 +23,7 @@ from farmd.client import Client
 from farmd.config.mirror import reader
 from farmd.host import command, dpkg, systemd
 from farmd.mirror.datapath import covers, package_update
+from farmd.model.events import ModuleEventType
 from farmd.modules import memory
 
 _STATE = Path("/var/lib/farmd")
@@ -89,7 +90,7 @@ class UpdatedMirror:
             with suppress(FarmError):
                 for event in client.events(after=seen).data["events"]:
                     seen = event["id"]
-                    if event["type"] == "module.refused" and event["data"]["module"] == self._name:
+                    if event["type"] == ModuleEventType.REFUSED and event["data"]["module"] == self._name:
                         _say(event["text"])
                         return
                 if client.module(self._name).data["state"] == "ALONE":  # The standby was lost meanwhile.

@@ -21,6 +21,7 @@ from farmd.lab.observer import Observer
 from farmd.lab.packets import Flow
 from farmd.lab.probe import Prober
 from farmd.model.buckets import BUCKETS
+from farmd.model.events import EventType
 
 CONNECTIONS = 200
 PROBES_PER_SECOND = 800
@@ -154,7 +155,7 @@ def link_loss(story: DemoRun, node: str) -> None:
         result = load.stop()
     tally = story.connections.tally().since(before)
     seen = probe.takeover_of(story.observer, node, fault)
-    found = story.farm.first_event(others[0], "member.failed", after=last)
+    found = story.farm.first_event(others[0], EventType.MEMBER_FAILED, after=last)
     detection = (event_ns(found) - fault) / 1e6
     story.figures["link_loss"] = {
         "detection_ms": round(detection, 1),

@@ -29,6 +29,7 @@ from farmd.model.answers import (
     ViewData,
 )
 from farmd.model.buckets import BUCKETS
+from farmd.model.events import EventType, MirrorEventType
 from farmd.model.nodes import MemberState, Role
 from farmd.model.resources import ResourceState
 from farmd.model.sync import FIT_STATES, SharedPathData
@@ -37,12 +38,12 @@ PHASES = ("serving", "waiting", "joining", "leaving", "closed")
 ATTACH_MODES = ("native", "tc", "generic")
 SEVERITIES = ("warning", "error")
 CHANGES = {
-    "failure": "member.failed",
-    "join": "member.joined",
-    "leave": "member.left",
-    "drain": "member.drained",
-    "ready": "member.ready",
-    "weight": "weight.changed",
+    "failure": EventType.MEMBER_FAILED,
+    "join": EventType.MEMBER_JOINED,
+    "leave": EventType.MEMBER_LEFT,
+    "drain": EventType.MEMBER_DRAINED,
+    "ready": EventType.MEMBER_READY,
+    "weight": EventType.WEIGHT_CHANGED,
 }
 """Reasons of `farm_membership_changes_total`, and the event that each of them counts."""
 
@@ -252,13 +253,13 @@ def _modules(modules: Iterable[ModuleData]) -> Iterator[tuple[str, Rows]]:
 
 
 def _happened(counts: Mapping[str, int]) -> Iterator[tuple[str, Rows]]:
-    yield "farm_views_started_total", [((), counts.get("view.started", 0))]
+    yield "farm_views_started_total", [((), counts.get(EventType.VIEW_STARTED, 0))]
     yield "farm_membership_changes_total", [((reason,), counts.get(kind, 0)) for reason, kind in CHANGES.items()]
-    yield "farm_leases_lost_total", [((), counts.get("lease.lost", 0))]
-    yield "farm_engine_stalls_total", [((), counts.get("engine.stalled", 0))]
-    yield "farm_mirror_stalls_total", [((), counts.get("mirror.peer-slow", 0))]
-    yield "farm_mirror_agents_lost_total", [((), counts.get("mirror.process.lost", 0))]
-    yield "farm_engine_starts_total", [((), counts.get("engine.started", 0))]
+    yield "farm_leases_lost_total", [((), counts.get(EventType.LEASE_LOST, 0))]
+    yield "farm_engine_stalls_total", [((), counts.get(EventType.ENGINE_STALLED, 0))]
+    yield "farm_mirror_stalls_total", [((), counts.get(MirrorEventType.PEER_SLOW, 0))]
+    yield "farm_mirror_agents_lost_total", [((), counts.get(MirrorEventType.PROCESS_LOST, 0))]
+    yield "farm_engine_starts_total", [((), counts.get(EventType.ENGINE_STARTED, 0))]
     yield "farm_requests_total", [((outcome,), counts.get(f"request.{outcome}", 0)) for outcome in ("done", "expired")]
     reloads = [((outcome,), counts.get(f"config.{outcome}", 0)) for outcome in ("accepted", "rejected")]
     yield "farm_config_reloads_total", reloads

@@ -17,8 +17,8 @@ from typing import Any
 
 from farmd.base.files.durable import replace_file
 from farmd.model.answers import EventData
+from farmd.model.events import EventType
 
-FAILOVER = "failover.done"
 """The event that carries how long each phase of a takeover took, in nanoseconds: `detect_ns` and so on."""
 PHASES = ("detect", "agree", "program")
 BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 750, 1000, 1500, 2500, 5000, 10000)
@@ -64,7 +64,7 @@ class Totals:
         for event in new:
             counts[event["type"]] += 1
             for phase in PHASES:
-                duration_ns = event["data"].get(f"{phase}_ns") if event["type"] == FAILOVER else None
+                duration_ns = event["data"].get(f"{phase}_ns") if event["type"] == EventType.FAILOVER_DONE else None
                 if isinstance(duration_ns, int) and duration_ns >= 0:
                     failovers[phase] = failovers[phase].observe(duration_ns)
         return Totals(new[-1]["id"], new[-1]["at"], dict(counts), failovers)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.config.module.values import ModuleAction, ModuleMode
+from farmd.model.events import ModuleEventType
 from farmd.modules.loops import LoopCounter
 
 
@@ -286,16 +287,16 @@ class ModuleMachine:
         if not self.allowed:
             return self._advance()  # The application is being stopped anyway.
         if action is ModuleAction.STOP:
-            return [*self._give_up("module.stopped", f"stopped: {cause}", cause), *self._advance()]
+            return [*self._give_up(ModuleEventType.STOPPED, f"stopped: {cause}", cause), *self._advance()]
         # `wait` is not counted: its cause passes by itself, and four broken cables in a day must not need a person.
         is_counted = action is not ModuleAction.WAIT
         if is_counted and not self.loops.allow(now_s) and (may_stay_ill or self.others_can):
             if may_stay_ill:
                 self.left_ill = True
                 text = f"is left running {self.loops.too_many}: {cause}"
-                return [Report("module.left_ill", text, cause)]
+                return [Report(ModuleEventType.LEFT_ILL, text, cause)]
             text = f"stopped for good {self.loops.too_many}: {cause}"
-            return [*self._give_up("module.gave_up", text, cause), *self._advance()]
+            return [*self._give_up(ModuleEventType.GAVE_UP, text, cause), *self._advance()]
         rest: list[ModuleCommand] = []
         if is_counted and self._in_vain and (not self.others_can or (self._is_farm and starts)):
             # Pause first: memory or a late disk may be there soon. Other nodes serve the clients, or no node can.
@@ -305,7 +306,7 @@ class ModuleMachine:
             action = ModuleAction.STOPSTART
         self._in_vain = min(self._in_vain + is_counted, 10)
         self._take(action)
-        kind = "module.hands_over" if action is ModuleAction.SWAP else f"module.{action}"
+        kind = ModuleEventType.HANDS_OVER if action is ModuleAction.SWAP else f"module.{action}"
         return [Report(kind, f"{_VERBS[action]}: {cause}", cause), *rest, *self._advance()]
 
     def resources(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
@@ -341,7 +342,7 @@ class ModuleMachine:
         self._in_vain = min(self._in_vain + 1, 10)
         self.rests_for = f"it is tried again and again: {lack}"
         self._take(ModuleAction.STOPSTART)
-        report = Report("module.stopstart", f"{_VERBS[ModuleAction.STOPSTART]}: {lack}", lack)
+        report = Report(ModuleEventType.STOPSTART, f"{_VERBS[ModuleAction.STOPSTART]}: {lack}", lack)
         return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
     def _forgive(self) -> None:
@@ -351,7 +352,7 @@ class ModuleMachine:
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
         self.wanted, self.failure = False, text
-        self.has_failed_too_often = kind == "module.gave_up"
+        self.has_failed_too_often = kind == ModuleEventType.GAVE_UP
         return [Report(kind, text, cause)]
 
     def _take(self, action: ModuleAction) -> None:

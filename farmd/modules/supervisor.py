@@ -22,6 +22,7 @@ from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, Modu
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.legacy import has_failed_too_often
 from farmd.host.cgroups import ControlGroup
+from farmd.model.events import ModuleEventType
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.application import ApplicationRunner
@@ -206,7 +207,7 @@ class ModuleSupervisor:
                 end = await self.scripts.run(script, [], self.config.guard.script_s)
                 if end.failure:
                     self._file.write(replace(self._file.now, configured="failed"))  # An undo is a new version, too.
-                    self._outside.emit("module.failed", text := f"is not configured: {end.failure}", end.failure)
+                    self._outside.emit(ModuleEventType.FAILED, text := f"is not configured: {end.failure}", end.failure)
                     return text
         before = self._file.now
         if before.configured and before.trouble:  # The new version may fix it: begin as if it had just been added.
@@ -312,7 +313,7 @@ class ModuleSupervisor:
         if self.has_begun and self.state != self._emitted_state:
             self._emitted_state = self.state
             if self.standing[0] is ModuleState.SECOND:
-                self._outside.emit("module.standby", f"is {self.state}")
+                self._outside.emit(ModuleEventType.STANDBY, f"is {self.state}")
 
     def last_will(self) -> str:
         """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
@@ -419,7 +420,7 @@ class ModuleSupervisor:
             failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
-            self._outside.emit("module.failed", f"has failed: {failure}", failure)
+            self._outside.emit(ModuleEventType.FAILED, f"has failed: {failure}", failure)
         if lacks and transition.target in RUNNING:
             self.placement.hand_over()  # This node retries forever after a lack, so the other would get no turn.
         self._started = True
@@ -427,7 +428,7 @@ class ModuleSupervisor:
         commands = self.machine.finished(failure, time.monotonic(), is_lack=lacks)
         if self.machine.busy is None and not failure:
             self._emitted_state = self.state
-            self._outside.emit("module.state", f"is {self.state}", "", {"runs": self.machine.serves})
+            self._outside.emit(ModuleEventType.STATE, f"is {self.state}", "", {"runs": self.machine.serves})
         self._execute(commands)
 
     def _settle(self) -> None:

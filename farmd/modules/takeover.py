@@ -16,6 +16,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
+from farmd.model.events import ModuleEventType
 from farmd.model.transitions import ANY, BEGIN, Transitions
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
@@ -264,7 +265,9 @@ class TakeoverMachine:
             self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
         if seen.copy.role is CopyRole.PRIMARY:
             is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
-            news = [ReportPair("module.takes_over", "takes over", f"{self._peer} was primary, but did not serve it")]
+            news = [
+                ReportPair(ModuleEventType.TAKES_OVER, "takes over", f"{self._peer} was primary, but did not serve it")
+            ]
             return [*news * is_handed, *self._as_primary(now_s, seen)]
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
@@ -290,7 +293,7 @@ class TakeoverMachine:
         if refusal == self._refusal:
             return []
         self._refusal = refusal
-        return [ReportPair("module.refused", f"cannot {_WORDS[verb] if verb else 'go on'}", refusal.why, verb)]
+        return [ReportPair(ModuleEventType.REFUSED, f"cannot {_WORDS[verb] if verb else 'go on'}", refusal.why, verb)]
 
     def is_for_peer(self, seen: PairSeen) -> bool:
         """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
@@ -322,7 +325,7 @@ class TakeoverMachine:
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
-                return [ReportPair("module.hands_over", f"goes to {self._peer}", why), *self._leave(now_s, seen)]
+                return [ReportPair(ModuleEventType.HANDS_OVER, f"goes to {self._peer}", why), *self._leave(now_s, seen)]
         if seen.wanted and not seen.copy.in_sync:
             self._handing = False  # The other node was lost meanwhile, so the module stays here.
         if self._handing or not seen.wanted:
@@ -397,7 +400,9 @@ class TakeoverMachine:
         reason = "nobody serves it" if copy.connected else f"the mirror on {self._peer} does not answer"
         reason = reason if seen.peer_in_view else f"{self._peer} is gone"
         reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"
-        news: list[PairCommand] = [] if self._refusal else [ReportPair("module.takes_over", "takes over", reason)]
+        news: list[PairCommand] = (
+            [] if self._refusal else [ReportPair(ModuleEventType.TAKES_OVER, "takes over", reason)]
+        )
         self.state, self.why = PairState.TAKING, reason
         return [*news, self._direct(MirrorVerb.PROMOTE)]
 
@@ -411,7 +416,9 @@ class TakeoverMachine:
         if now_s - self._fenced_since_s < FENCED_S:
             return []
         why = "does not manage the module" if seen.peer_in_view else "has no clients"
-        asks = ReportPair("module.asks", f"asks {self._peer} to hand over", f"{self._peer} is primary, but {why}")
+        asks = ReportPair(
+            ModuleEventType.ASKS, f"asks {self._peer} to hand over", f"{self._peer} is primary, but {why}"
+        )
         news: list[PairCommand] = [] if self._has_asked else [asks]
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
         return [*news, AskForHandover(if_idle=seen.peer_in_view)]

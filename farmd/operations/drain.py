@@ -27,6 +27,7 @@ from farmd.findings.catalogue.operations import (
     LEAVE_UNCONFIRMED,
     NOT_AGREED,
 )
+from farmd.model.events import EventType
 from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
@@ -242,14 +243,14 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
             raise LEAVE_UNCONFIRMED.error()
         try:
             for event in client.events(after=seen, wait_s=_POLL_S if last else 0).data["events"]:
-                if event["type"] == "leave.failed":
+                if event["type"] == EventType.LEAVE_FAILED:
                     stays = LEAVE_FAILED.error(cause=event["text"])
                     if code := event["data"].get("code"):  # That of the cause says more.
                         stays.finding, stays.values = code, event["data"].get("values", {})
                     raise stays
                 if event["type"] == CONNECTIONS_CUT:
                     yield from warnings_of("cut", [event["text"]])
-                seen, has_begun = event["id"], has_begun or event["type"] == "leave.begun"
+                seen, has_begun = event["id"], has_begun or event["type"] == EventType.LEAVE_BEGUN
             answered_s = time.monotonic()
             me = next((member for member in client.status().data["members"] if member["self"]), None)
         except (DaemonUnreachable, PeerError, TimedOut) as error:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.findings.legacy import former_owners, sentences_in
+from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.stories.moments import Moment
 
 QUIET_MS = 4_000
@@ -23,52 +24,60 @@ _BLINK_MS = 1_000
 _TOGETHER_MS = 3_000
 """Nodes that fail within this time have one story."""
 
-TAKEOVER = "module.takes_over"
-"""A module that runs on one node at a time starts on another one."""
 FORMER_OWNERS = "former_owners"
 """In the data of a takeover: the names of the nodes that ran the module before."""
 UNSERVED_MS = "unserved_ms"
 """In the data of a takeover: how long ago its node last saw a primary. Missing if that farmd has seen none."""
 UNWATCHED = "unwatched"
 """In the data of a process's end: no farmd saw it, so it happened earlier than its event."""
-SWAP = "module.swap_requested"
-"""A person's command for a handover. If the event has a cause, the other node has asked for it, after a failure."""
-_TRIAL = "module.trial_requested"
-STANDBY = "module.standby"
-"""This event belongs to no story: stories take each node that has events of a module for a node that ran it."""
 FAILURES = (
-    TAKEOVER,
-    "module.hands_over",
-    "module.restart",
-    "module.stopstart",
-    "module.wait",
-    "module.stopped",
-    "module.gave_up",
-    "module.left_ill",
-    "module.failed",
-    "service.lost",
-    "service.silent",
-    "lease.lost",
-    "engine.lost",
-    "engine.hangs",
-    "engine.ordered",
-    "host.trouble",
-    "host.mended",
+    ModuleEventType.TAKES_OVER,
+    ModuleEventType.HANDS_OVER,
+    ModuleEventType.RESTART,
+    ModuleEventType.STOPSTART,
+    ModuleEventType.WAIT,
+    ModuleEventType.STOPPED,
+    ModuleEventType.GAVE_UP,
+    ModuleEventType.LEFT_ILL,
+    ModuleEventType.FAILED,
+    EventType.SERVICE_LOST,
+    EventType.SERVICE_SILENT,
+    EventType.LEASE_LOST,
+    EventType.ENGINE_LOST,
+    EventType.ENGINE_HANGS,
+    EventType.ENGINE_ORDERED,
+    EventType.HOST_TROUBLE,
+    EventType.HOST_MENDED,
 )
-MIRROR_ENDS = ("mirror.stepped-down", "mirror.disk-failed", "mirror.process.lost", "mirror.process.hangs")
+MIRROR_ENDS = (
+    MirrorEventType.STEPPED_DOWN,
+    MirrorEventType.DISK_FAILED,
+    MirrorEventType.PROCESS_LOST,
+    MirrorEventType.PROCESS_HANGS,
+)
 """These events take the module's files away, so its application fails, too."""
 _AWAITED = {
-    "service.lost": "service.back",
-    "service.silent": "service.heard",
-    TAKEOVER: "module.state",
-    **dict.fromkeys(("module.restart", "module.stopstart", "module.wait", SWAP), "module.state"),
+    EventType.SERVICE_LOST: EventType.SERVICE_BACK,
+    EventType.SERVICE_SILENT: EventType.SERVICE_HEARD,
+    ModuleEventType.TAKES_OVER: ModuleEventType.STATE,
+    **dict.fromkeys(
+        (ModuleEventType.RESTART, ModuleEventType.STOPSTART, ModuleEventType.WAIT, ModuleEventType.SWAP_REQUESTED),
+        ModuleEventType.STATE,
+    ),
 }
 """The event that must follow each of these before the story of a service or of a module can be over."""
-_IN_VAIN = (TAKEOVER, "module.refused")
+_IN_VAIN = (ModuleEventType.TAKES_OVER, ModuleEventType.REFUSED)
 """A story that began with a takeover awaits no further event once that takeover is refused."""
-LEAVES = ("member.drained", "member.left")
+LEAVES = (EventType.MEMBER_DRAINED, EventType.MEMBER_LEFT)
 """Events of a node that gives its clients away as planned, not by a failure."""
-_OF_VIEWS = ("view.started", "failover.done", "clients.answered", "member.failed", "share.given", "share.taken")
+_OF_VIEWS = (
+    EventType.VIEW_STARTED,
+    EventType.FAILOVER_DONE,
+    EventType.CLIENTS_ANSWERED,
+    EventType.MEMBER_FAILED,
+    EventType.SHARE_GIVEN,
+    EventType.SHARE_TAKEN,
+)
 """Every story that is open gets these events."""
 
 
@@ -109,7 +118,7 @@ class Draft:
     @property
     def may_begin_earlier(self) -> bool:
         """Whether the story begins when a lost node was last heard, which is before any node noticed the loss."""
-        return not self.module or self.kind == TAKEOVER
+        return not self.module or self.kind == ModuleEventType.TAKES_OVER
 
 
 class StoryBook:
@@ -123,25 +132,32 @@ class StoryBook:
 
     def hear(self, number: int, moment: Moment) -> None:
         """One more event of this node; `number` is its id."""
-        if moment.kind == STANDBY:  # The module will not start here. A later takeover has a story of its own.
+        if moment.kind == ModuleEventType.STANDBY:
+            # The module will not start here. A later takeover has a story of its own.
             for draft in self._open:
-                if draft.module == moment.module and draft.kind not in (SWAP, TAKEOVER):
+                if draft.module == moment.module and draft.kind not in (
+                    ModuleEventType.SWAP_REQUESTED,
+                    ModuleEventType.TAKES_OVER,
+                ):
                     draft.awaits = ""
             return
-        if moment.kind == "view.started":
+        if moment.kind == EventType.VIEW_STARTED:
             self._first = moment.data["members"][:1] in ([], [self._me])
-        if moment.kind == "member.failed":
+        if moment.kind == EventType.MEMBER_FAILED:
             self._lost(number, moment)
             return
-        if moment.kind == "lease.regained":
+        if moment.kind == EventType.LEASE_REGAINED:
             self._open = [
-                one for one in self._open if one.kind != "lease.lost" or moment.at_ms - one.began_ms > _BLINK_MS
+                one for one in self._open if one.kind != EventType.LEASE_LOST or moment.at_ms - one.began_ms > _BLINK_MS
             ]
         module = moment.module
         is_command = moment.kind.endswith("_requested")
-        leaves = moment.kind == "module.share" and not moment.data["serves"]
+        leaves = moment.kind == ModuleEventType.SHARE and not moment.serves
         for draft in self._open:  # A takeover right after a swap or a trial is a failure, and its own story.
-            draft.is_over |= draft.kind in (SWAP, _TRIAL) and (draft.module, moment.kind) == (module, TAKEOVER)
+            draft.is_over |= draft.kind in (ModuleEventType.SWAP_REQUESTED, ModuleEventType.TRIAL_REQUESTED) and (
+                draft.module,
+                moment.kind,
+            ) == (module, ModuleEventType.TAKES_OVER)
         going_on = [draft for draft in self._open if not draft.is_over]
         for draft in going_on:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):
@@ -151,7 +167,7 @@ class StoryBook:
                 draft.ordered = draft.ordered and not (moment.kind in FAILURES and moment.kind.startswith("module."))
         if moment.kind not in FAILURES and not is_command and not leaves:
             return
-        if module and moment.kind == "service.silent":
+        if module and moment.kind == EventType.SERVICE_SILENT:
             return  # The module says itself why it does not serve; it may just be starting.
         if not any(draft.module == module and self._me in draft.nodes for draft in going_on):
             self._begin(number, moment, module, self._me, is_command=is_command and not moment.cause)
@@ -204,9 +220,9 @@ def has_gone_again(moments: Iterable[Moment]) -> bool:
     """Whether a node came back, and then left or failed. `moments` are those of one node, in order of time."""
     back = set()
     for one in moments:
-        if one.kind in ("member.joined", "member.ready"):
+        if one.kind in (EventType.MEMBER_JOINED, EventType.MEMBER_READY):
             back.add(one.member)
-        elif one.kind in ("member.failed", "member.left") and one.member in back:
+        elif one.kind in (EventType.MEMBER_FAILED, EventType.MEMBER_LEFT) and one.member in back:
             return True
     return False
 
@@ -215,8 +231,8 @@ def _awaited(draft: Draft, moment: Moment) -> str:
     """The new `Draft.awaits` after this event; "" if the event asks for no other."""
     if bool(draft.module) is not moment.kind.startswith("module."):
         return ""
-    if moment.kind == "module.share" and not moment.data["serves"]:
+    if moment.kind == ModuleEventType.SHARE and not moment.serves:
         return draft.awaits or "module."  # After a failed check the module recovers, or is restarted soon.
-    if moment.kind == "module.state" and moment.data.get("runs"):
+    if moment.kind == ModuleEventType.STATE and moment.data.get("runs"):
         return "module."  # Its checks may take long until they say that it is healthy.
     return _AWAITED.get(moment.kind, "")

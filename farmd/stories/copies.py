@@ -14,7 +14,8 @@ from farmd.findings.catalogue.roles import (
     REPLICAS_DIVERGED,
 )
 from farmd.findings.legacy import cause_of_refusal, is_refused_takeover
-from farmd.stories.book import TAKEOVER, UNSERVED_MS, Draft
+from farmd.model.events import MirrorEventType, ModuleEventType
+from farmd.stories.book import UNSERVED_MS, Draft
 from farmd.stories.moments import Moment
 
 _REFUSALS = {
@@ -31,8 +32,8 @@ _REFUSALS = {
 def has_caught_up(draft: Draft, moments: Sequence[Moment]) -> bool:
     """Whether a resync of the draft's copy has ended since the story began, and since the last refused takeover."""
     own = [one for one in moments if one.node == draft.nodes[0] and draft.module in (one.module, one.mirror)]
-    since_ms = max([draft.began_ms, *(one.at_ms for one in own if one.kind == "module.refused")])
-    return any(one.kind == "mirror.secondary" and one.at_ms >= since_ms for one in own)
+    since_ms = max([draft.began_ms, *(one.at_ms for one in own if one.kind == ModuleEventType.REFUSED)])
+    return any(one.kind == MirrorEventType.SECONDARY and one.at_ms >= since_ms for one in own)
 
 
 def not_taken_over(moments: Sequence[Moment]) -> list[str]:
@@ -40,12 +41,12 @@ def not_taken_over(moments: Sequence[Moment]) -> list[str]:
 
     `moments` are those of the nodes that are left.
     """
-    lost = {one.mirror for one in moments if one.kind == "mirror.no-primary"}
-    lost |= {one.module for one in moments if one.kind == "module.refused" and _is_of_promotion(one)}
+    lost = {one.mirror for one in moments if one.kind == MirrorEventType.NO_PRIMARY}
+    lost |= {one.module for one in moments if one.kind == ModuleEventType.REFUSED and _is_of_promotion(one)}
     # Of all takeovers, only that of a mirror module says for how long nobody was primary.
-    lost |= {one.module for one in moments if one.kind == TAKEOVER and UNSERVED_MS in one.data}
-    by_hand = {one.module for one in moments if one.kind == "module.prim_requested"}
-    return sorted(lost - ({one.mirror for one in moments if one.kind == "mirror.primary"} - by_hand))
+    lost |= {one.module for one in moments if one.kind == ModuleEventType.TAKES_OVER and UNSERVED_MS in one.data}
+    by_hand = {one.module for one in moments if one.kind == ModuleEventType.PRIM_REQUESTED}
+    return sorted(lost - ({one.mirror for one in moments if one.kind == MirrorEventType.PRIMARY} - by_hand))
 
 
 def _is_of_promotion(refusal: Moment) -> bool:

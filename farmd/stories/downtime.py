@@ -5,12 +5,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
+from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.stories.book import MIRROR_ENDS, UNWATCHED, Draft
 from farmd.stories.moments import Moment, span
 
 _NEAR_MS = 2_000
 """A mirror's end is the cause if it is this close to the module's own event, before or after it."""
-_MEMBERSHIP = ("member.failed", "member.joined", "member.left")
+_MEMBERSHIP = (EventType.MEMBER_FAILED, EventType.MEMBER_JOINED, EventType.MEMBER_LEFT)
 
 
 def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | None:
@@ -21,7 +22,7 @@ def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | 
 
 def is_noticed_late(end: Moment | None) -> bool:
     """Whether clients may have waited before this event: the agent hung or held writes, or no farmd saw its end."""
-    after_a_wait = ("mirror.process.hangs", "mirror.stepped-down")
+    after_a_wait = (MirrorEventType.PROCESS_HANGS, MirrorEventType.STEPPED_DOWN)
     return end is not None and (end.kind in after_a_wait or bool(end.data.get(UNWATCHED)))
 
 
@@ -34,20 +35,22 @@ def silent_since(draft: Draft, moments: Sequence[Moment]) -> int | None:
     """When the others last heard the draft's node, if they had lost it before the story began; else None."""
     about = [one for one in moments if one.kind in _MEMBERSHIP and one.member in draft.nodes]
     last = next((one for one in reversed(about) if one.at_ms <= draft.began_ms), None)
-    if last is None or last.kind != "member.failed":
+    if last is None or last.kind != EventType.MEMBER_FAILED:
         return None
     for one in moments:
-        if (one.node, one.kind) == (last.node, "failover.done") and 0 <= one.at_ms - last.at_ms < _NEAR_MS:
-            return one.at_ms - sum(int(one.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
+        if (one.node, one.kind) == (last.node, EventType.FAILOVER_DONE) and 0 <= one.at_ms - last.at_ms < _NEAR_MS:
+            return one.at_ms - one.failover_ms
     return last.at_ms
 
 
 def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> list[int]:
     """When one of `owners` dropped out of the farm, if the draft's node then had to ask it for the module; else []."""
     own = [one for one in moments if one.node == draft.nodes[0] and one.at_ms <= draft.began_ms]
-    asked_ms = max((one.at_ms for one in own if (one.kind, one.module) == ("module.asks", draft.module)), default=0)
+    asked_ms = max(
+        (one.at_ms for one in own if (one.kind, one.module) == (ModuleEventType.ASKS, draft.module)), default=0
+    )
     about = [one for one in own if one.kind in _MEMBERSHIP and one.member in owners]
-    return [one.at_ms for one in about[-1:] if one.kind != "member.joined" and one.at_ms < asked_ms]
+    return [one.at_ms for one in about[-1:] if one.kind != EventType.MEMBER_JOINED and one.at_ms < asked_ms]
 
 
 def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
@@ -56,11 +59,11 @@ def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     for one in moments:
         if (one.node, one.module) != (draft.nodes[0], draft.module) or one.at_ms < draft.began_ms:
             continue
-        if one.kind == "module.share":
-            if serves and not one.data.get("serves"):
+        if one.kind == ModuleEventType.SHARE:
+            if serves and not one.serves:
                 causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)
-            serves = bool(one.data.get("serves"))
-        elif one.kind == "module.hands_over" or (one.kind.endswith("_requested") and not one.cause):
+            serves = one.serves
+        elif one.kind == ModuleEventType.HANDS_OVER or (one.kind.endswith("_requested") and not one.cause):
             serves = False  # What follows a command or a drain is not a failure.
     if not causes:
         return ()

@@ -44,6 +44,16 @@ class Moment:
         """Why it happened, if the event says so: what stands after "because"."""
         return str(self.data.get("cause", ""))
 
+    @property
+    def serves(self) -> bool:
+        """Whether the event says that its node serves the module from now on."""
+        return bool(self.data.get("serves"))
+
+    @property
+    def failover_ms(self) -> int:
+        """How long all phases of a finished failover took."""
+        return sum(int(self.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
+
 
 @dataclass(frozen=True, slots=True)
 class FarmNames:

@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.findings.legacy import completed_story, former_owners, waits_for_module
+from farmd.model.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
-from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, SWAP, TAKEOVER, UNSERVED_MS, Draft
+from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
 from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over, why_refused
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
@@ -59,13 +60,13 @@ class StoryText:
 def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time. The services `down` have no node."""
     if draft.module:
-        story = _takeover(draft, moments) if draft.kind == TAKEOVER else _module(draft, moments)
+        story = _takeover(draft, moments) if draft.kind == ModuleEventType.TAKES_OVER else _module(draft, moments)
         more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
         if story.present:
             return replace(story, present=story.present + more)
         return replace(story, lasting=story.lasting + more)
     # The events of a node that was removed since have no name any more.
-    if "member.failed" in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
+    if EventType.MEMBER_FAILED in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments, down)
     return _host(draft, moments)
 
@@ -99,38 +100,38 @@ def after_start(story: StoryData, author: str) -> StoryData:
 # -- a module ---------------------------------------------------------------------------------------------------------
 
 _OUTCOMES = {
-    "module.gave_up": "was left stopped after too many failures",
-    "module.stopped": "was stopped",
-    "module.left_ill": "is left running, after too many failures",
-    "module.failed": "could not start",
-    "module.hands_over": "was handed over to its other node",
-    "module.wait": "was stopped and waits",
-    "module.stopstart": "was stopped and started again",
-    "module.restart": "was restarted",
-    "module.share": "gave its clients away",
+    ModuleEventType.GAVE_UP: "was left stopped after too many failures",
+    ModuleEventType.STOPPED: "was stopped",
+    ModuleEventType.LEFT_ILL: "is left running, after too many failures",
+    ModuleEventType.FAILED: "could not start",
+    ModuleEventType.HANDS_OVER: "was handed over to its other node",
+    ModuleEventType.WAIT: "was stopped and waits",
+    ModuleEventType.STOPSTART: "was stopped and started again",
+    ModuleEventType.RESTART: "was restarted",
+    ModuleEventType.SHARE: "gave its clients away",
 }
 """What happened to a module, the gravest first."""
 _COMMANDED = {
-    "module.start_requested": "started",
-    "module.stop_requested": "stopped",
-    "module.restart_requested": "restarted",
-    "module.stopstart_requested": "stopped and started again",
-    "module.forcestop_requested": "ended by force",
-    SWAP: "handed over to its other node",
-    "module.prim_requested": "made primary",
-    "module.trial_requested": "tried on a clone of its copy",
+    ModuleEventType.START_REQUESTED: "started",
+    ModuleEventType.STOP_REQUESTED: "stopped",
+    ModuleEventType.RESTART_REQUESTED: "restarted",
+    ModuleEventType.STOPSTART_REQUESTED: "stopped and started again",
+    ModuleEventType.FORCESTOP_REQUESTED: "ended by force",
+    ModuleEventType.SWAP_REQUESTED: "handed over to its other node",
+    ModuleEventType.PRIM_REQUESTED: "made primary",
+    ModuleEventType.TRIAL_REQUESTED: "tried on a clone of its copy",
 }
-_GIVEN_UP = ("module.stop_requested", "module.forcestop_requested")
+_GIVEN_UP = (ModuleEventType.STOP_REQUESTED, ModuleEventType.FORCESTOP_REQUESTED)
 _CLOCKS_MS = 100
 """How much the clocks of two nodes may still differ."""
 _TAKEN_MS = 5_000
 """Other nodes take a node's clients much sooner than this. A later move belongs to another story."""
-_LEAVING = ("module.share", "service.lost")
+_LEAVING = (ModuleEventType.SHARE, EventType.SERVICE_LOST)
 """After these events nobody answers a module's clients on its node."""
-_MISSED, _FOUND = ("service.lost", "service.silent"), ("service.back", "service.heard")
-_BACK = (*_FOUND, "module.share", "share.taken")
+_MISSED, _FOUND = (EventType.SERVICE_LOST, EventType.SERVICE_SILENT), (EventType.SERVICE_BACK, EventType.SERVICE_HEARD)
+_BACK = (*_FOUND, ModuleEventType.SHARE, EventType.SHARE_TAKEN)
 """After these events the node answers the module's clients again, or gets them whether it can serve them or not."""
-_FOR_GOOD = ("module.gave_up", "module.stopped", "module.failed")
+_FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.FAILED)
 
 
 def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
@@ -141,28 +142,28 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if draft.ordered:
         done = next((words for kind, words in _COMMANDED.items() if kind in kinds), "changed")
         by = next((str(one.data["by"]) for one in own if "by" in one.data), "somebody")
-        waited_ms = _handed_over(draft, moments) if SWAP in kinds else None
+        waited_ms = _handed_over(draft, moments) if ModuleEventType.SWAP_REQUESTED in kinds else None
         waited = (f"Clients waited {span(waited_ms)}",) if waited_ms else ()
         return StoryText(f"{by} ordered it", (f"{subject} was {done}, because {by} ordered it", *waited), waited_ms)
-    if draft.kind == SWAP and own and own[0].cause:
+    if draft.kind == ModuleEventType.SWAP_REQUESTED and own and own[0].cause:
         return _asked_for(draft, own[0], moments)
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
     departure = None
-    if "module.hands_over" in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
+    if ModuleEventType.HANDS_OVER in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _elsewhere(draft, moments, [draft.module])
-    share = next((one for one in reversed(own) if one.kind == "module.share"), None)
+    share = next((one for one in reversed(own) if one.kind == ModuleEventType.SHARE), None)
     story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
-    if share is not None and share.data.get("serves"):
+    if share is not None and share.serves:
         lasted = outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))
         return _ending(story, f"It was healthy again after {lasted}")
     if kinds & set(_FOR_GOOD):
         return _ending(story, f"Fix that, then run `farmctl module start {draft.module}`", needs_help=True)
-    if "module.hands_over" in kinds:
+    if ModuleEventType.HANDS_OVER in kinds:
         return story
-    if "module.wait" in kinds:
+    if ModuleEventType.WAIT in kinds:
         return _ending(story, "It starts by itself when that is fixed", needs_help=True)
     if has_caught_up(draft, moments):
         return _ending(story, "Its copy is up to date again")
@@ -181,9 +182,9 @@ def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> Stor
     """This node was primary outside of the farm, so the other node asked for the module. Clients waited before that."""
     since_ms = silent_since(draft, moments)
     cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
-    text = f"{draft.module} on {request.node} was {_COMMANDED[SWAP]}, because {cause}"
+    text = f"{draft.module} on {request.node} was {_COMMANDED[ModuleEventType.SWAP_REQUESTED]}, because {cause}"
     shares = _shares(draft, moments)
-    served = next((one for one in shares if one.at_ms > request.at_ms and one.data.get("serves")), None)
+    served = next((one for one in shares if one.at_ms > request.at_ms and one.serves), None)
     if served is None:
         return StoryText(cause, (text,))
     waited_ms = served.at_ms - (request.at_ms if since_ms is None else since_ms)
@@ -192,7 +193,7 @@ def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> Stor
 
 def _shares(draft: Draft, moments: Sequence[Moment]) -> list[Moment]:
     """The events at which a node began or ceased to serve the draft's module."""
-    return [one for one in moments if (one.kind, one.module) == ("module.share", draft.module)]
+    return [one for one in moments if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module)]
 
 
 def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
@@ -206,7 +207,7 @@ def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
 
 def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
     """Why the module was stopped for good, or else why it first failed. Adds the cause in another module, if any."""
-    first = _gravest([one for one in own if one.cause and not one.data.get("serves")])
+    first = _gravest([one for one in own if one.cause and not one.serves])
     if first is None:
         return own[0].text if own else "something changed"
     others = [one for one in moments if one.node == first.node and one.cause and one.module]
@@ -222,7 +223,7 @@ def _needs(event: Moment, module: str) -> bool:
 def _gravest(causes: Sequence[Moment]) -> Moment | None:
     """The event that says most: the last failed start, else the reason for a restart, else the first failed check."""
     ends = [one for one in causes if one.kind in _FOR_GOOD]
-    acts = [one for one in causes if one.kind != "module.share"]
+    acts = [one for one in causes if one.kind != ModuleEventType.SHARE]
     return next(iter([*ends[-1:], *acts, *causes]), None)
 
 
@@ -231,13 +232,13 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
     node, left_ms = draft.nodes[0], draft.began_ms
     about = [one for one in moments if (one.member or one.node) == node and one.data.get("group", one.module) in groups]
     for i, one in enumerate(about):
-        if one.kind in _LEAVING and not one.data.get("serves"):
+        if one.kind in _LEAVING and not one.serves:
             left_ms = max(one.at_ms, draft.began_ms)
-        elif one.kind == "share.given":
+        elif one.kind == EventType.SHARE_GIVEN:
             waited_ms = one.at_ms - left_ms
             # If the node gets its clients back before it is healthy, the other nodes could not serve them either.
             ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
-            is_served = ends is None or ends.kind != "share.taken"
+            is_served = ends is None or ends.kind != EventType.SHARE_TAKEN
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
                 return (f"{listed(one.data['to'])} served its clients after {span(waited_ms)}",), max(waited_ms, 0)
     return (), None
@@ -247,14 +248,16 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """A module that runs on one node at a time is on this one now."""
     node = draft.nodes[0]
     own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
-    served = next((one for one in own if one.kind == "module.share" and one.data.get("serves")), None)
-    refusal = next((one for one in own if one.kind == "module.refused"), None)
+    served = next((one for one in own if one.kind == ModuleEventType.SHARE and one.serves), None)
+    refusal = next((one for one in own if one.kind == ModuleEventType.REFUSED), None)
     if served is None and refusal is not None and (refused := why_refused(refusal)):
         story = StoryText(refused, (f"{node} could not take {draft.module} over, because {refused}",), needs_help=True)
         return _ending(story, "It is up to date again") if has_caught_up(draft, moments) else story
     since_ms = _unserved_since(draft, moments)
     before = [one for one in moments if since_ms - 10_000 <= one.at_ms <= draft.began_ms]
-    lost = tuple({one.member: None for one in moments if one.kind == "member.failed" and one.at_ms >= draft.began_ms})
+    lost = tuple(
+        {one.member: None for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= draft.began_ms}
+    )
     there = [one for one in before if draft.module in (one.module, one.mirror) and one.node != node]
     commands = [one for one in there if one.kind in _GIVEN_UP and not lost]
     broken = next((one for one in reversed(there) if one.kind in (*_FOR_GOOD, *MIRROR_ENDS) and one.cause), None)
@@ -303,8 +306,8 @@ def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
     """When the module's last node gave its clients away. That may be long before another node begins to take over."""
     since_ms = draft.began_ms
     for one in reversed(moments):
-        if (one.kind, one.module) == ("module.share", draft.module) and one.at_ms < draft.began_ms:
-            if one.data.get("serves"):
+        if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module) and one.at_ms < draft.began_ms:
+            if one.serves:
                 break
             if one.node not in draft.nodes:
                 since_ms = one.at_ms
@@ -336,9 +339,12 @@ def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) 
 def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
     """Where the time of a takeover went, by the events that end each part of it."""
     ends = (
-        (next((one for one in own if one.kind == TAKEOVER), None), "Make sure that nobody else runs it"),
-        (next((one for one in own if one.kind == "module.state"), None), "Start it"),
-        (next((one for one in own if one.kind == "module.share"), None), "Check that it is healthy"),
+        (
+            next((one for one in own if one.kind == ModuleEventType.TAKES_OVER), None),
+            "Make sure that nobody else runs it",
+        ),
+        (next((one for one in own if one.kind == ModuleEventType.STATE), None), "Start it"),
+        (next((one for one in own if one.kind == ModuleEventType.SHARE), None), "Check that it is healthy"),
     )
     found, before_ms = [], since_ms
     for end, words in ends:
@@ -359,19 +365,19 @@ _PHASES = {
 
 def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     others = [one for one in moments if one.node not in draft.nodes and one.at_ms >= draft.began_ms - 1000]
-    done = [one for one in others if one.kind == "failover.done"]
-    failed = [one for one in others if one.kind == "member.failed" and one.member in draft.nodes]
+    done = [one for one in others if one.kind == EventType.FAILOVER_DONE]
+    failed = [one for one in others if one.kind == EventType.MEMBER_FAILED and one.member in draft.nodes]
     cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
-    knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == "clients.answered")
+    knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == EventType.CLIENTS_ANSWERED)
     cause = _why_lost(draft, moments)
     stranded = (f"No other server took {listed(left)} over by itself",) if (left := not_taken_over(others)) else ()
     dead = [name for name in down if name not in left]
     first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
     # A takeover that is under way has a story of its own, which says how it ends.
-    needs_help = bool(set(down) - {one.module for one in others if one.kind == TAKEOVER})
+    needs_help = bool(set(down) - {one.module for one in others if one.kind == ModuleEventType.TAKES_OVER})
     if not done:  # The node that took the clients over may not have reported yet.
         return StoryText(cause, (first, *stranded), needs_help=needs_help)
-    slowest = max(done, key=lambda one: sum(int(one.data[name]) for name in _PHASES))
+    slowest = max(done, key=lambda one: one.failover_ms)
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
     takers = listed(sorted({one.node for one in done}))
@@ -391,7 +397,9 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) ->
 
 
 def _were_unfit(draft: Draft, moments: Sequence[Moment]) -> bool:
-    return any(one.kind == "member.failed" and one.member in draft.nodes and one.data.get("unfit") for one in moments)
+    return any(
+        one.kind == EventType.MEMBER_FAILED and one.member in draft.nodes and one.data.get("unfit") for one in moments
+    )
 
 
 def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
@@ -405,9 +413,9 @@ def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
 def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
     """What happened to the draft's nodes, from their own events; "" if these do not say."""
     own = [one for one in moments if one.node in draft.nodes and one.at_ms >= draft.began_ms - 10_000]
-    if (new_ms := next((one.at_ms for one in own if one.kind == "engine.started"), None)) is not None:
+    if (new_ms := next((one.at_ms for one in own if one.kind == EventType.ENGINE_STARTED), None)) is not None:
         # An engine that takes over a lease reports a slow start as a stall.
-        own = [one for one in own if one.kind != "engine.stalled" or abs(one.at_ms - new_ms) > _SLOW_START_MS]
+        own = [one for one in own if one.kind != EventType.ENGINE_STALLED or abs(one.at_ms - new_ms) > _SLOW_START_MS]
     # `server.young` counts as a start of the server if it lies after the story's beginning.
     kinds = {_STARTED if one.kind == "server.young" and one.at_ms > draft.began_ms else one.kind for one in own}
     for kind, words in _CONFESSIONS.items():
@@ -420,11 +428,11 @@ _STARTED = "server.started"
 _SLOW_START_MS = 1_000
 _CONFESSIONS = {
     _STARTED: "{} lost power or was rebooted",
-    "engine.hangs": "the membership engine of {} hung",
-    "engine.lost": "the membership engine of {} ended",
-    "engine.stalled": "{} was frozen for a while",
-    "lease.lost": "{} ran on, but lost contact with the others",  # By its network, or by another farm.key.
-    "engine.started": "farmd and its engine were ended on {}",
+    EventType.ENGINE_HANGS: "the membership engine of {} hung",
+    EventType.ENGINE_LOST: "the membership engine of {} ended",
+    EventType.ENGINE_STALLED: "{} was frozen for a while",
+    EventType.LEASE_LOST: "{} ran on, but lost contact with the others",  # By its network, or by another farm.key.
+    EventType.ENGINE_STARTED: "farmd and its engine were ended on {}",
 }
 """The first of these kinds that a node reports gives the cause."""
 
@@ -437,19 +445,21 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     node = draft.nodes[0]
     own = [one for one in moments if one.node == node and not one.module and one.at_ms >= draft.began_ms]
     kinds = [one.kind for one in own]
-    if "lease.lost" in kinds:
-        command = next((one for one in own if one.kind == "engine.ordered"), None)
+    if EventType.LEASE_LOST in kinds:
+        command = next((one for one in own if one.kind == EventType.ENGINE_ORDERED), None)
         earlier = own if command is None else own[: own.index(command)]  # What follows the command is not a cause.
-        cause = _confession(draft, [one for one in earlier if one.kind != "lease.lost"])
+        cause = _confession(draft, [one for one in earlier if one.kind != EventType.LEASE_LOST])
         cause = cause or f"{node} heard no majority of the voters"
-        back = next((one for one in own if one.kind == "lease.regained"), None)
+        back = next((one for one in own if one.kind == EventType.LEASE_REGAINED), None)
         lasted = "" if back is None else f" for {span(back.at_ms - draft.began_ms)}"
         story = StoryText(cause, (f"{cause}, so it served nobody{lasted}",), needs_help=back is None)
         return story if command is None else _ending(story, f"Then {command.text}")
     if draft.kind in _MISSED:
         return _service(draft, own, moments)
     cause = next((one.text for one in own if one.kind == draft.kind), "something changed")
-    return StoryText(cause, (f"{node}: {cause}",), needs_help="host.trouble" in kinds and "host.mended" not in kinds)
+    return StoryText(
+        cause, (f"{node}: {cause}",), needs_help=EventType.HOST_TROUBLE in kinds and EventType.HOST_MENDED not in kinds
+    )
 
 
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> StoryText:

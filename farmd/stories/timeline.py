@@ -6,8 +6,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from farmd.base.phrases import listed
+from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import StoryCell, StoryRow
-from farmd.stories.book import TAKEOVER, Draft, former_owners_of
+from farmd.stories.book import Draft, former_owners_of
 from farmd.stories.moments import Moment
 
 _SAME_MS = 1_500
@@ -17,7 +18,7 @@ _LEAD_MS = 5_000
 """How long before the story the rows begin: earlier drains and failures would hide it."""
 _SILENT = ("config.", "cluster.", "filter.", "metrics.", "request.", "story.", "user.", "voters.")
 """Kinds of events that explain no failover."""
-_NOT_YET = ("module.failed", "module.start_requested", "module.prim_requested")
+_NOT_YET = (ModuleEventType.FAILED, ModuleEventType.START_REQUESTED, ModuleEventType.PRIM_REQUESTED)
 """If a module's story begins with one of these events, the module was not running yet."""
 _SERVES, _SILENCE, _UNSERVED = ("serves", "serves"), ("gone", "silent"), ("none", "serves nobody")
 
@@ -63,16 +64,16 @@ def timeline(
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
     """The moment when the lost nodes were last heard, which the takeover measured. The draft begins no later."""
     since_ms = draft.began_ms - 1000
-    if draft.kind == TAKEOVER:  # The takeover may have come long after its former owner was lost.
-        taken = (one for one in moments if (one.kind, one.module) == (TAKEOVER, draft.module))
+    if draft.kind == ModuleEventType.TAKES_OVER:  # The takeover may have come long after its former owner was lost.
+        taken = (one for one in moments if (one.kind, one.module) == (ModuleEventType.TAKES_OVER, draft.module))
         owners = {owner for one in taken for owner in former_owners_of(one)}
-        failed = [one for one in moments if one.kind == "member.failed" and one.member in owners]
+        failed = [one for one in moments if one.kind == EventType.MEMBER_FAILED and one.member in owners]
         if failed and not _has_recovered(draft, failed[-1], moments):
             since_ms = min(since_ms, failed[-1].at_ms - 1000)
-    lost = sorted({one.member for one in moments if one.kind == "member.failed" and one.at_ms >= since_ms})
+    lost = sorted({one.member for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= since_ms})
     for one in moments if lost and draft.may_begin_earlier else ():
-        if one.kind == "failover.done" and one.node not in lost and one.at_ms >= since_ms:
-            took_ms = sum(int(one.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
+        if one.kind == EventType.FAILOVER_DONE and one.node not in lost and one.at_ms >= since_ms:
+            took_ms = one.failover_ms
             draft.began_ms = min(draft.began_ms, one.at_ms - took_ms)
             text = "is heard for the last time"
             return Moment(listed(lost), one.at_ms - took_ms, "node.silent", text, {"members": lost})
@@ -82,8 +83,8 @@ def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
 def _has_recovered(draft: Draft, failure: Moment, moments: Sequence[Moment]) -> bool:
     """Whether the lost node was back, and the module served after that: then the takeover has another cause."""
     between = [one for one in moments if failure.at_ms < one.at_ms < draft.began_ms]
-    joined = [one.at_ms for one in between if (one.kind, one.member) == ("member.joined", failure.member)]
-    shares = [one.at_ms for one in between if (one.kind, one.module) == ("module.share", draft.module)]
+    joined = [one.at_ms for one in between if (one.kind, one.member) == (EventType.MEMBER_JOINED, failure.member)]
+    shares = [one.at_ms for one in between if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module)]
     return bool(joined and shares) and joined[0] < shares[-1]
 
 
@@ -95,13 +96,13 @@ def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
     """The nodes whose state this moment changes: each with the state of its slab in the console, and a word."""
     if moment.kind == "node.silent":
         return dict.fromkeys(moment.data["members"], _SILENCE)
-    if moment.kind == "member.failed":
+    if moment.kind == EventType.MEMBER_FAILED:
         return {moment.member: _SILENCE}
-    if moment.kind in ("member.joined", "lease.regained", "share.taken"):
+    if moment.kind in (EventType.MEMBER_JOINED, EventType.LEASE_REGAINED, EventType.SHARE_TAKEN):
         return {moment.member or moment.node: _SERVES}
-    if moment.kind == "share.given":
+    if moment.kind == EventType.SHARE_GIVEN:
         return {moment.member: ("none", "no clients")}
-    if moment.kind == "lease.lost":
+    if moment.kind == EventType.LEASE_LOST:
         return {moment.node: _UNSERVED}
     return {}
 
@@ -109,29 +110,29 @@ def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
 def _owner_first(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str, str]]:
     """Who had the module's clients when its story began, and who was ready to take it over, as far as that is known."""
     node = draft.nodes[0]
-    if draft.kind != TAKEOVER:
+    if draft.kind != ModuleEventType.TAKES_OVER:
         return {} if draft.kind in _NOT_YET else {node: _SERVES}
-    lost = [one.member for one in moments if one.kind == "member.failed" and one.at_ms >= draft.began_ms]
+    lost = [one.member for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= draft.began_ms]
     there = [one.node for one in moments if one.module == draft.module and one.node != node]
     return dict.fromkeys([*lost, *there][:1], _SERVES) | {node: ("ready", "ready")}
 
 
 def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -> dict[str, tuple[str, str]]:
     """As `_changes`, for a module that runs on one node at a time."""
-    if moment.kind in ("node.silent", "member.failed"):
+    if moment.kind in ("node.silent", EventType.MEMBER_FAILED):
         return _changes(moment)
-    if moment.kind == "member.joined":
+    if moment.kind == EventType.MEMBER_JOINED:
         return {moment.member: ("none", "")}
-    if moment.kind == "lease.lost" and states.get(moment.node) == _SERVES:
+    if moment.kind == EventType.LEASE_LOST and states.get(moment.node) == _SERVES:
         return {moment.node: _UNSERVED}
-    if moment.kind == "lease.regained" and states.get(moment.node) == _UNSERVED:
+    if moment.kind == EventType.LEASE_REGAINED and states.get(moment.node) == _UNSERVED:
         return {moment.node: _SERVES}
-    if moment.kind == "mirror.secondary" and moment.mirror == module:
+    if moment.kind == MirrorEventType.SECONDARY and moment.mirror == module:
         return {moment.node: ("ready", "ready")}
-    if moment.kind == TAKEOVER and moment.module == module:
+    if moment.kind == ModuleEventType.TAKES_OVER and moment.module == module:
         return {moment.node: ("busy", "starts")}
-    if moment.kind == "module.share" and moment.module == module:
-        return {moment.node: _SERVES if moment.data["serves"] else ("none", "no clients")}
+    if moment.kind == ModuleEventType.SHARE and moment.module == module:
+        return {moment.node: _SERVES if moment.serves else ("none", "no clients")}
     return {}
 
 

@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from farmd.cluster.protocol.values.commands import EventType, NodeStatus
+from farmd.cluster.protocol.values.commands import NodeStatus
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import voter_set_of_one
 from tests.sim.world import MS, SECOND, Farm, World

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Drain, SetWeight
 from farmd.config.farm.values import Profile
 from farmd.model.buckets import ALL_BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from tests.sim.calm import formed, give_up_the_others, status, told, wait

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Drain
 from farmd.model.buckets import BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.cluster.protocol.values.commands import EventType
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from tests.sim.calm import formed, status, told, wait
 from tests.sim.test_votes import BOTH_WAYS, N0, N1, pair

@@ -9,10 +9,10 @@ from itertools import permutations
 import pytest
 
 from farmd.cluster.protocol.serving import planes_under
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, SetWeight
 from farmd.cluster.protocol.values.settings import Overrides
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import ConfigId

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 
 from farmd.cluster.protocol import beating, core
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
 from farmd.cluster.protocol.values.requests import Drain
+from farmd.model.events import EventType
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import Ballot
 from tests.sim.batches import batches

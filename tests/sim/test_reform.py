@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Drain, Leave
 from farmd.config.farm.values import TIMINGS
 from farmd.model.buckets import BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId, VoterSet, voter_set_of_one
 from tests.sim import reform

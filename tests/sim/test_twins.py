@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.cluster.protocol.values.commands import EventType
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import voter_set_of_one
 from tests.sim.batches import batches

@@ -19,7 +19,6 @@ from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.values.commands import (
     Command,
     Event,
-    EventType,
     Halt,
     Happened,
     Remember,
@@ -33,6 +32,7 @@ from farmd.cluster.protocol.values.requests import Request, SetWeight
 from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Profile, Timing
 from farmd.model.buckets import BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.placement import Placed
 from farmd.model.planes import CLOSED

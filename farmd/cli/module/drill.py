@@ -14,8 +14,12 @@ from farmd.cli.options import agree
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
+from farmd.model.events import ModuleEventType
 
-_GOOD, _BAD = ("module.drilled", "module.trial_passed"), ("module.drill_failed", "module.trial_failed")
+_GOOD, _BAD = (
+    (ModuleEventType.DRILLED, ModuleEventType.TRIAL_PASSED),
+    (ModuleEventType.DRILL_FAILED, ModuleEventType.TRIAL_FAILED),
+)
 _WAIT_S = 30.0
 
 

@@ -37,10 +37,11 @@ from farmd.cluster.engine.kernel.bgp_deputy import BgpDeputy
 from farmd.cluster.engine.late_undo import LATE_NS, should_step_aside
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.values.commands import Event, EventType, NodeStatus
+from farmd.cluster.protocol.values.commands import Event, NodeStatus
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.routes import KernelWay, way
+from farmd.model.events import EventType
 from farmd.model.nodes import SILENT, MemberState, NodeId
 from farmd.model.rules import Address
 from farmd.model.unavailability import Unavailability

@@ -15,10 +15,11 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_view
 from farmd.cluster.protocol.next_view import recast
 from farmd.cluster.protocol.serving import adopt, announce_vips, close, direct, renew
-from farmd.cluster.protocol.values.commands import EventType, WantVote
+from farmd.cluster.protocol.values.commands import WantVote
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Propose
 from farmd.cluster.protocol.values.settings import FAR_NS
+from farmd.model.events import EventType
 from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
 
 _SHUT_OUT_NS = 3_000_000_000

@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import vouch
-from farmd.cluster.protocol.values.commands import EventType, Send
+from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import (
@@ -32,6 +32,7 @@ from farmd.cluster.protocol.values.requests import (
     carried_out,
 )
 from farmd.cluster.protocol.values.settings import FAR_NS
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import Departures, View
 

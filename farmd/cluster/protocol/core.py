@@ -79,7 +79,7 @@ from farmd.cluster.protocol.serving import (
 )
 from farmd.cluster.protocol.status import MemberStates
 from farmd.cluster.protocol.third_vote import GRANT_NS
-from farmd.cluster.protocol.values.commands import Command, EventType, Halt, NodeStatus, Send, WriteLease, WritePlanes
+from farmd.cluster.protocol.values.commands import Command, Halt, NodeStatus, Send, WriteLease, WritePlanes
 from farmd.cluster.protocol.values.messages import (
     Ask,
     ClusterMessage,
@@ -97,6 +97,7 @@ from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.voting import on_prevote, reply, support
 from farmd.model.buckets import PlaneOf, plane_of
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.routes import spokesman
 from farmd.model.unavailability import Unavailability

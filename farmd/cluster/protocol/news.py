@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.settings import NEVER_NS
+from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from farmd.model.view import View
 

@@ -15,20 +15,13 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
-from farmd.cluster.protocol.values.commands import (
-    Announce,
-    EventType,
-    Send,
-    WriteLease,
-    WritePlanes,
-    WriteRoutes,
-    WriteTables,
-)
+from farmd.cluster.protocol.values.commands import Announce, Send, WriteLease, WritePlanes, WriteRoutes, WriteTables
 from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import HELD_GRACE_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
 from farmd.model.buckets import ALL_BUCKETS
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.placement import added, displaced
 from farmd.model.planes import CLOSED, Planes, acquire, closed_anew, forget_held, release, settle

@@ -11,8 +11,8 @@ farmd vouches by asking for this node's weight in the group, and reads the mirro
 from __future__ import annotations
 
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Request, SetWeight
+from farmd.model.events import EventType
 
 
 def note_vouching(state: State, now_ns: int, request: Request) -> bool:

@@ -43,6 +43,7 @@ from farmd.findings.catalogue.admin import (
 )
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
+from farmd.model.events import ModuleEventType
 from farmd.modules.as_client import clients_check, why_unanswered
 from farmd.modules.machine import ModuleState, Readiness
 
@@ -54,7 +55,7 @@ _ANSWER_S = 90.0
 _REACH_S = 15.0
 """How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
-_DONE, _FAILED = "module.drilled", "module.drill_failed"
+_DONE, _FAILED = ModuleEventType.DRILLED, ModuleEventType.DRILL_FAILED
 _TIMING_S = 210.0
 """Seconds after which this node stops asking."""
 _AGAIN_S = 0.02

@@ -21,6 +21,7 @@ from farmd.daemon.runtime.events import given
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.model.agent_status import AgentStatus
+from farmd.model.events import ModuleEventType
 
 _AFTER_UPGRADE_S = 900.0
 """For this long after `farmctl upgrade` has ended on one of its two nodes, a module may be switched over."""
@@ -126,7 +127,7 @@ class MirrorRenewal(Controller):
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:
                 text = f"{name} cannot move for the upgrade: {error.cause}"
-                self._emit("module.refused", text, {"module": name, "verb": "swap"})
+                self._emit(ModuleEventType.REFUSED, text, {"module": name, "verb": "swap"})
         return step
 
     async def _get(self, node: str, path: str) -> Mapping[str, Any]:

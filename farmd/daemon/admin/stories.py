@@ -36,8 +36,9 @@ from farmd.findings.legacy import completed_story
 from farmd.findings.verdict import ServiceState, nodes_to_ask, verdict
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, Operation, TestimonyData
+from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import BudgetPart, StoryData, StoryList, with_sentences
-from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, STANDBY, Draft, StoryBook, has_gone_again
+from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
 from farmd.stories.sentence import after_start, codes_of, compose, news
@@ -54,8 +55,6 @@ _KEPT = 200
 """How many stories the state folder keeps."""
 _SHOWN = 5
 """How many stories `status` shows."""
-_CAUGHT_UP = "mirror.secondary"
-"""A copy is up to date again. That may come long after its story is over."""
 
 
 class Stories(Controller):
@@ -126,9 +125,9 @@ class Stories(Controller):
         for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
             self._after = event["id"]
             self._book.hear(event["id"], moment)
-            if moment.kind == "member.joined":
+            if moment.kind == EventType.MEMBER_JOINED:
                 await self._hear_late(moment.member)
-            elif moment.kind == _CAUGHT_UP:
+            elif moment.kind == MirrorEventType.SECONDARY:
                 await self._hear_late(mirror=moment.mirror)
         for draft in self._book.due(_now_ms()):
             await self._write(draft)
@@ -176,8 +175,16 @@ class Stories(Controller):
                 moments.append(Moment(node, at_ms, kind, "restarts"))
         if draft.is_over:  # Drop later moments. Keep those of lost nodes that name no module, and our last catch-up.
             until_ms = draft.last_ms + QUIET_MS
-            gone = {one.member for one in moments if one.kind in ("member.failed", *LEAVES) and one.at_ms <= until_ms}
-            well = [one for one in moments if (one.node, one.kind, one.mirror) == (me, _CAUGHT_UP, draft.module)]
+            gone = {
+                one.member
+                for one in moments
+                if one.kind in (EventType.MEMBER_FAILED, *LEAVES) and one.at_ms <= until_ms
+            }
+            well = [
+                one
+                for one in moments
+                if (one.node, one.kind, one.mirror) == (me, MirrorEventType.SECONDARY, draft.module)
+            ]
             moments = [
                 one
                 for one in moments
@@ -349,7 +356,8 @@ class Stories(Controller):
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
         since, until = (utc_text(datetime.fromtimestamp(at_ms / 1000, UTC)) for at_ms in (since_ms, until_ms))
-        return [one for one in self._daemon.events.during(since, until) if one["type"] != STANDBY]
+        # Stories take each node that has events of a module for a node that ran it.
+        return [one for one in self._daemon.events.during(since, until) if one["type"] != ModuleEventType.STANDBY]
 
 
 def _now_ms() -> int:

@@ -27,6 +27,7 @@ from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
 from farmd.findings.finding import Finding, event_of
 from farmd.findings.legacy import is_unreachable_gateway
+from farmd.model.events import EventType
 from farmd.model.nodes import MemberState
 from farmd.model.view import View
 
@@ -202,10 +203,10 @@ class Departure:
         try:
             await self._engine.request(Leave())
             self._forget()
-            self._emit("leave.begun", f"{self._config.me.name} leaves the farm now")
+            self._emit(EventType.LEAVE_BEGUN, f"{self._config.me.name} leaves the farm now")
         except FarmError as error:
             self._engine.leaving = False
-            self._emit("leave.failed", str(error))
+            self._emit(EventType.LEAVE_FAILED, str(error))
 
     async def _why_needed(self) -> FarmError | None:
         """Why this node must stay now; None if it may go."""
@@ -230,7 +231,7 @@ class Departure:
 
     def _stay(self, why: FarmError) -> None:
         self._forget()
-        self._emit("leave.failed", f"{self._config.me.name} stays in the farm: {why.cause}", event_of(why))
+        self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the farm: {why.cause}", event_of(why))
 
     def _forget(self) -> None:
         self._written = ""

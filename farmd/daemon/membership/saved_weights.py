@@ -9,12 +9,12 @@ from collections.abc import Callable
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import Depart
 from farmd.cluster.protocol.values.settings import Overrides
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.model.events import EventType
 from farmd.model.view import View, weights_table
 
 

@@ -25,9 +25,9 @@ from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
+from farmd.compat.mirror_agent import FirstAgent
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
-from farmd.compat.mirror_agent import FirstAgent
 from farmd.daemon.mirrors.status import (
     ServerNames,
     awaits_peer,
@@ -68,6 +68,7 @@ from farmd.mirror.datapath.directories import lock
 from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.model.agent_status import AgentStatus
+from farmd.model.events import MirrorEventType
 from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5
@@ -477,7 +478,7 @@ class Mirrors(Controller):
             data["cause"] = self._named(name, str(data["cause"]))
         text = dated(self._named(name, event["text"]), event["at"])
         emit = partial(self._emit, event["type"], f"{name}: {text}", data)
-        if event["type"] == "mirror.signalled":
+        if event["type"] == MirrorEventType.SIGNALLED:
             self._advice[name] = emit
         else:
             emit()
@@ -489,7 +490,7 @@ class Mirrors(Controller):
             self._advice.pop(name)()
         data = {"mirror": name, "cause": event.cause}
         if event.kind == MISSED:
-            self._emit("mirror.process.lost", event.text, {**data, UNWATCHED: True})
+            self._emit(MirrorEventType.PROCESS_LOST, event.text, {**data, UNWATCHED: True})
         elif event.kind != "found" or self._emits_found:
             self._emit(f"mirror.process.{event.kind}", event.text, data)
 

@@ -18,7 +18,6 @@ from enum import Enum, auto
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason
 from farmd.client import module_path
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import OcfAgent
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
@@ -27,6 +26,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData
+from farmd.model.events import EventType
 from farmd.model.resources import ResourceState
 from farmd.model.unavailability import Unavailability
 from farmd.modules.machine import ModuleState

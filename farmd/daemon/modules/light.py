@@ -15,7 +15,6 @@ from farmd.base.clock import boot_ns
 from farmd.base.phrases import listed
 from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import HookState
@@ -30,6 +29,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
+from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
@@ -170,7 +170,7 @@ class SingleInstance(Controller, Placement):
             owners = [self._names[node] for node in sorted(self._before)]
             who = listed(owners)
             cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
-            self._emit_about("module.takes_over", f"takes over: {cause}", cause, {FORMER_OWNERS: owners})
+            self._emit_about(ModuleEventType.TAKES_OVER, f"takes over: {cause}", cause, {FORMER_OWNERS: owners})
         self._before = seen.owners or self._before
         self._allow(allowed, has_lease=seen.has_lease)
         self._supervisor.note_standby()

@@ -56,6 +56,7 @@ from farmd.model.answers import (
     OutputData,
     PlanData,
 )
+from farmd.model.events import ModuleEventType
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.nodes import Role
@@ -282,7 +283,7 @@ class ModuleManager(Controller):
             if text != logged:
                 cause = f"farmd cannot manage it: {brief}"
                 self._emit_about(
-                    supervisor.config.name, "module.failed", f"cannot be managed by farmd: {text}", cause=cause
+                    supervisor.config.name, ModuleEventType.FAILED, f"cannot be managed by farmd: {text}", cause=cause
                 )
             supervisor.wait_reason = logged = text
             await asyncio.sleep(_AGAIN_S)

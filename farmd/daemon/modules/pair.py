@@ -14,7 +14,6 @@ from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_
 from farmd.base.phrases import counted, listed
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
@@ -62,6 +61,7 @@ from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
 from farmd.mirror.datapath.covers import backing
 from farmd.model.agent_status import AgentStatus
+from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
@@ -81,7 +81,7 @@ from farmd.modules.takeover import (
     TakeoverMachine,
     can_hand_over,
 )
-from farmd.stories.book import FORMER_OWNERS, TAKEOVER, UNSERVED_MS
+from farmd.stories.book import FORMER_OWNERS, UNSERVED_MS
 
 _SOON_S = 0.03
 """Seconds between steps while this node waits for its clients: no event says when the filter accepts them."""
@@ -354,7 +354,9 @@ class PrimaryStandby(Controller, Placement):
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
                 case ReportPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
-                    self._emit_about(kind, news.text, cause, self._takeover_data() if kind == TAKEOVER else data)
+                    self._emit_about(
+                        kind, news.text, cause, self._takeover_data() if kind == ModuleEventType.TAKES_OVER else data
+                    )
                 case DirectMirror(verb):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
@@ -381,7 +383,7 @@ class PrimaryStandby(Controller, Placement):
                 self._machine.hand_over()
             else:
                 why = f"{self._peer.name} was drained, or the module was stopped there, before the handover"
-                self._emit_about("module.refused", f"cannot hand over: {why}", why, {"verb": "swap"})
+                self._emit_about(ModuleEventType.REFUSED, f"cannot hand over: {why}", why, {"verb": "swap"})
         return seen
 
     async def _ask_for_handover(self) -> None:
@@ -568,7 +570,7 @@ class MirrorStarter:
                 WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
             )
             if self.wait_reason != before:
-                self._emit_about("module.failed", f"waits, because {_FAILS}: {reason}", _FAILS)
+                self._emit_about(ModuleEventType.FAILED, f"waits, because {_FAILS}: {reason}", _FAILS)
         else:
             self.wait_reason = _STARTS
 

@@ -22,7 +22,6 @@ from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import make_from_farm
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.shared_paths import SYNC_PORT
@@ -45,6 +44,7 @@ from farmd.findings.catalogue.sync import (
 from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
+from farmd.model.events import EventType
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
 from farmd.sync import agent_calls as calls
@@ -77,7 +77,7 @@ class SharedPaths(Controller):
 
     name = "sync"
     every_s = 1.0
-    wakes_on = ("view.started", EventType.LEASE_LOST, EventType.LEASE_REGAINED, "engine.started")
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST, EventType.LEASE_REGAINED, EventType.ENGINE_STARTED)
 
     def __init__(
         self,

@@ -18,7 +18,6 @@ from typing import NamedTuple, Protocol
 from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.cluster.protocol.values.requests import SetWeight
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail, ModuleConfig
@@ -30,6 +29,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
+from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 
@@ -106,7 +106,9 @@ class ModuleShares(Controller):
         """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
-                self._emit_about(module.name, "module.share", _words(serves, reason), cause=reason, serves=serves)
+                self._emit_about(
+                    module.name, ModuleEventType.SHARE, _words(serves, reason), cause=reason, serves=serves
+                )
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, since_s)
             self.wake()
@@ -114,7 +116,7 @@ class ModuleShares(Controller):
                 failing = unmet(MODULE_NOT_SERVING(module=module.name, cause=reason), is_planned=is_commanded)
                 self._eligibility.report(self._groups[module.name], MODULE, MET if serves else failing)
         elif serves and module.name in self._begun:  # No share to take, but the failure's story needs an end.
-            self._emit_about(module.name, "module.share", "is healthy", cause=reason, serves=True)
+            self._emit_about(module.name, ModuleEventType.SHARE, "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
 
     async def run(self) -> None:

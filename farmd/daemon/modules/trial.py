@@ -23,6 +23,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import TrialData
+from farmd.model.events import ModuleEventType
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
@@ -30,7 +31,7 @@ from farmd.modules.supervisor import ModuleSupervisor
 
 SCRIPT = "trial"
 """The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""
-PASSED, FAILED = "module.trial_passed", "module.trial_failed"
+PASSED, FAILED = ModuleEventType.TRIAL_PASSED, ModuleEventType.TRIAL_FAILED
 _POLL_S = 0.25
 _AGAIN_S = 5.0
 _STANDBY = (ModuleState.SECOND, Readiness.READY)

@@ -12,7 +12,6 @@ from farmd.base.errors import FarmError, KernelError, reason
 from farmd.base.phrases import some_of
 from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.calls import Pulse
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.bgp import routing_findings, to_announce
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
@@ -24,6 +23,7 @@ from farmd.host.net.netlink import talk
 from farmd.host.routing_daemons import RoutingDaemonClient
 from farmd.host.vips import announcing
 from farmd.model.answers import BgpData
+from farmd.model.events import EventType
 from farmd.model.rules import Address
 
 _CONVERGED_S = 5.0

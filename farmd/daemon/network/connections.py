@@ -17,7 +17,6 @@ from farmd.base.waiting import to_next
 from farmd.cluster.engine.calls import ForgetHeld, SetConnections
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -25,6 +24,7 @@ from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.sockets import Connection
+from farmd.model.events import EventType
 from farmd.model.nodes import CONNECTIONS_CUT
 from farmd.model.planes import Planes
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, ClientConnection, Protocol, Rule, RuleBook

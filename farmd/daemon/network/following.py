@@ -9,6 +9,7 @@ from farmd.base.phrases import listed
 from farmd.config.farm.values import ClusterConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.host.net import interfaces
+from farmd.model.events import EventType
 
 
 class InterfaceFollower(Controller):
@@ -31,6 +32,8 @@ class InterfaceFollower(Controller):
         self._seen = interfaces.for_clients(self._written)  # Raises while no interface has the address.
         if not before == self._seen != self._used:
             return StepResult()
-        self._emit("host.mended", f"clients now come by {listed(self._seen)}, not {listed(self._used)}: farmd follows")
+        self._emit(
+            EventType.HOST_MENDED, f"clients now come by {listed(self._seen)}, not {listed(self._used)}: farmd follows"
+        )
         self._start_again()
         return StepResult(again_s=UNTIL_WOKEN)

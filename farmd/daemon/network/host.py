@@ -51,6 +51,7 @@ from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.watch import HostPicture
 from farmd.model.answers import ServiceData
+from farmd.model.events import EventType
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Rule
@@ -274,20 +275,20 @@ class HostController(Controller):
     async def _prove_safeguards(self) -> None:
         before = self._safeguards.findings
         if changes := await asyncio.to_thread(self._safeguards.prove, self._config, self.interfaces()):
-            self._emit("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+            self._emit(EventType.HOST_MENDED, f"something else had changed this host: {'; '.join(changes)}")
         for finding in self._safeguards.findings:
             if finding not in before:
-                self._emit("host.trouble", finding.text, finding.as_event())
+                self._emit(EventType.HOST_TROUBLE, finding.text, finding.as_event())
 
     async def _keep_answering(self) -> None:
         before = self._answers.faults
         if changes := await asyncio.to_thread(self._answers.poll, self._config, monotonic()):
-            self._emit("host.mended", f"something else had changed this host: {'; '.join(changes)}")
+            self._emit(EventType.HOST_MENDED, f"something else had changed this host: {'; '.join(changes)}")
         for fault in self._answers.faults:
             if fault not in before:
-                self._emit("host.trouble", fault.text, {"code": HOST_CANNOT_ANSWER.code})
+                self._emit(EventType.HOST_TROUBLE, fault.text, {"code": HOST_CANNOT_ANSWER.code})
         if before and not self._answers.faults:
-            self._emit("host.mended", "this host can answer its clients again")
+            self._emit(EventType.HOST_MENDED, "this host can answer its clients again")
 
     def _picture(self, known: HostPicture | None = None) -> HostPicture:
         """`known`: the kernel has reported no change since this was seen. It does not report all of its settings."""
@@ -307,12 +308,12 @@ class HostController(Controller):
             changes = await asyncio.to_thread(self._set_up, picture)
         except FarmError as error:
             if str(error) != str(self._error):
-                self._emit("host.trouble", str(error), {"code": HOST_SETUP_FAILED.code})
+                self._emit(EventType.HOST_TROUBLE, str(error), {"code": HOST_SETUP_FAILED.code})
             self._good, self._error = None, error
             return False
         if changes or self._error is not None:
             done = "; ".join(changes) or "everything is fine again"
-            self._emit("host.mended", f"something else had changed this host: {done}")
+            self._emit(EventType.HOST_MENDED, f"something else had changed this host: {done}")
         self._error = None
         # An interface that has appeared just now is handled by the next check.
         self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)

@@ -19,6 +19,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
+from farmd.model.events import EventType
 from farmd.model.rules import Protocol, Rule
 from farmd.model.unavailability import Unavailability
 
@@ -134,10 +135,10 @@ class UnservedRules:
         self.unreported = tuple(rule for rule in self.silent if rule.index not in missing)
         for rule in self.unreported:
             if rule not in self._missed:
-                self._emit("service.silent", silence(self._config, rule), {"rule": rule.name})
+                self._emit(EventType.SERVICE_SILENT, silence(self._config, rule), {"rule": rule.name})
         for rule in self._missed:
             if rule not in empty:
-                self._emit("service.heard", f"rule {rule.name}: a node serves it again", {"rule": rule.name})
+                self._emit(EventType.SERVICE_HEARD, f"rule {rule.name}: a node serves it again", {"rule": rule.name})
         self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.unreported)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:

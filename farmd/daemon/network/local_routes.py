@@ -9,7 +9,6 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, KernelError
-from farmd.cluster.protocol.values.commands import EventType
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
@@ -18,6 +17,7 @@ from farmd.filter.control import Filter
 from farmd.host.net.addresses import places
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
+from farmd.model.events import EventType
 from farmd.model.nodes import Role
 from farmd.model.rules import Rule
 from farmd.modules.supervisor import ModuleSupervisor
@@ -106,7 +106,7 @@ class LocalRoutes(Controller):
         except KernelError as error:
             failure = f"programs on this server do not reach modules on other servers: {error}"
         if failure and failure != self._error:
-            self._emit("host.trouble", failure)
+            self._emit(EventType.HOST_TROUBLE, failure)
         self._error = failure
 
     async def _mac(self) -> bytes | None:

@@ -11,6 +11,7 @@ from farmd.daemon.policy.eligibility import MET, Condition, decide
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.answers import ConditionData
+from farmd.model.events import EventType
 from farmd.model.nodes import Role
 
 
@@ -18,7 +19,7 @@ class Eligibility(Controller):
     """The only writer of the engine's health flags. It waits for nothing but the engine."""
 
     name = "conditions"
-    wakes_on = ("engine.started", "engine.lost")
+    wakes_on = (EventType.ENGINE_STARTED, EventType.ENGINE_LOST)
     """A new engine takes every group for healthy."""
 
     def __init__(self, config: FarmConfig, engine: EngineSupervisor) -> None:

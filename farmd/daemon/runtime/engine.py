@@ -40,6 +40,7 @@ from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
 from farmd.model.buckets import NO_OWNERS
+from farmd.model.events import EventType
 from farmd.model.nodes import ENGINE, MAX_NODES
 from farmd.model.planes import CLOSED
 from farmd.model.view import NO_BALLOT, VoterSet, voter_set_of_one
@@ -130,10 +131,11 @@ class EngineSupervisor(EngineClient):
                     if link is self._ended_by_command:
                         command = f"somebody ran `farmctl undrain {self._config.me.name} --alone`"
                         self._emit(
-                            "engine.ordered", f"{command}, so a new engine starts, and open connections are reset"
+                            EventType.ENGINE_ORDERED,
+                            f"{command}, so a new engine starts, and open connections are reset",
                         )
                     elif not self.leaving:
-                        self._emit("engine.lost", "the membership engine ended; starting another")
+                        self._emit(EventType.ENGINE_LOST, "the membership engine ended; starting another")
                 if len(tries_s) == _QUICK_TRIES and not self.leaving:
                     await asyncio.sleep(tries_s[0] + _QUICK_TRIES * _RESTART_PAUSE_S - time.monotonic())
         finally:

@@ -28,8 +28,9 @@ from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.layout import take_next_layout
 from farmd.mirror.node.monitors import shutdown
 from farmd.mirror.node.monitors.hanging_disk import watch_for_hanging_disk, watch_for_hanging_receiver
-from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.requests import Stop
+from farmd.model.events import MirrorEventType
 
 
 async def _run(folder: Path) -> None:

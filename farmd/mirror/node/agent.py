@@ -60,6 +60,7 @@ from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.events import MirrorEventType
 
 _S = 1_000_000_000
 _WATCH_S = 1.0
@@ -110,7 +111,7 @@ class Agent:
         self.questions = ArbiterQuestions(self)
         self.arbiter = arbiters.make(config, folder, keys)
         self.snapshot = CopySnapshot(folder, config)
-        lost = do.MirrorEventType.SNAPSHOT_LOST
+        lost = MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
         self.own_files = OwnFiles(config, folder, files.record.record)
         self.own_files.on_set_aside = self._emit_set_aside
@@ -320,13 +321,13 @@ class Agent:
 
     def _emit_set_aside(self, path: str, place: Path) -> None:
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
-        self.publish_event(do.PublishEvent(do.MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
+        self.publish_event(do.PublishEvent(MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
 
     async def _warn_of_cut_off(self) -> None:
         with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
             if cause := await asyncio.to_thread(who_is_cut_off, self.config, self.folder.resolve(), self.files.image):
                 text = f"{cause}. They get errors from now on, and lose what they have not written yet"
-                self.publish_event(do.PublishEvent(do.MirrorEventType.CUT_OFF, text, {}))
+                self.publish_event(do.PublishEvent(MirrorEventType.CUT_OFF, text, {}))
 
     async def _watch_directories(self) -> None:
         while True:
@@ -339,7 +340,7 @@ class Agent:
                         package_update.drop_scratch(path)
                     for path in covers.renew_writable_covers(self.config, self.folder):
                         text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
-                        self.publish_event(do.PublishEvent(do.MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
+                        self.publish_event(do.PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.
                 self.post(on.DiskFailed(cause))
             else:
@@ -447,13 +448,13 @@ class Agent:
         self.events.append(event)
         self.old_application.note(command.kind)
         self.on_event(event)
-        if command.kind is do.MirrorEventType.STEPPED_DOWN:
+        if command.kind is MirrorEventType.STEPPED_DOWN:
             self.stepped_down = command.text
-        elif command.kind in (do.MirrorEventType.PRIMARY, do.MirrorEventType.SECONDARY, do.MirrorEventType.ALONE):
+        elif command.kind in (MirrorEventType.PRIMARY, MirrorEventType.SECONDARY, MirrorEventType.ALONE):
             self.failure, self.stepped_down = None, ""
-        elif command.kind is do.MirrorEventType.RESIGNED:
+        elif command.kind is MirrorEventType.RESIGNED:
             self.forget(RESYNC_FAILED)
-        log = _log.warning if command.kind is do.MirrorEventType.CUT_OFF else _log.info
+        log = _log.warning if command.kind is MirrorEventType.CUT_OFF else _log.info
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:

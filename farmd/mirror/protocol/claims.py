@@ -21,7 +21,6 @@ from farmd.mirror.protocol.commands import (
     ClaimRegister,
     Disconnect,
     MarkUnsyncedData,
-    MirrorEventType,
     ReadRegister,
     StartServing,
     StopReceiving,
@@ -32,6 +31,7 @@ from farmd.mirror.protocol.refusals import denied
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.events import MirrorEventType
 from farmd.model.generation import BLANK, Cause, Generation, knows
 
 

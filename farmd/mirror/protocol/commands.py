@@ -13,7 +13,6 @@ A `session` is the number of a control connection to the peer. The agent skips a
 from __future__ import annotations
 
 from dataclasses import dataclass
-from enum import StrEnum
 
 from farmd.base.errors import FarmError
 from farmd.mirror.protocol.acks import AckGate
@@ -21,6 +20,7 @@ from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest
 from farmd.model.arbiter import Claim
+from farmd.model.events import MirrorEventType
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,41 +180,6 @@ class Verify:
 
     session: int
     repair: bool
-
-
-class MirrorEventType(StrEnum):
-    """Kinds of events for people and scripts, as in `farmctl events`. The module `events` has the core's inputs."""
-
-    STARTED = "mirror.started"
-    PRIMARY = "mirror.primary"
-    SECONDARY = "mirror.secondary"
-    IO_SUSPENDED = "mirror.io-suspended"
-    ALONE = "mirror.alone"
-    RESYNC_STARTED = "mirror.resync.started"
-    RESYNC_DONE = "mirror.resync.done"
-    STEPPED_DOWN = "mirror.stepped-down"
-    RESIGNED = "mirror.resigned"
-    CUT_OFF = "mirror.cut-off"
-    """A resigning primary takes the directory away from programs that still use it."""
-    NO_PRIMARY = "mirror.no-primary"
-    """This node's primary has given up its role without a handover, or has been lost for `peer_timeout_s`."""
-    SPLIT_BRAIN = "mirror.split-brain"
-    PEER_REFUSED = "mirror.peer-refused"
-    VERIFIED = "mirror.verified"
-    STOPPED = "mirror.stopped"
-    SIGNALLED = "mirror.signalled"
-    MOUNTED_AGAIN = "mirror.mounted-again"
-    """Somebody unmounted a primary's directory, or made a cover writable. Programs could not reach the copy."""
-    UNCOVERED = "mirror.uncovered"
-    """The *cover* that hides the copy from programs was missing (`farmd.mirror.datapath.covers`). A primary steps
-    down."""
-    DISK_FAILED = "mirror.disk-failed"
-    DISK_HANGS = "mirror.disk-hangs"
-    DISK_ANSWERS = "mirror.disk-answers"
-    DISK_FULL = "mirror.disk-full"
-    SNAPSHOT_LOST = "mirror.snapshot-lost"
-    SET_ASIDE = "mirror.set-aside"
-    PEER_SLOW = "mirror.peer-slow"
 
 
 @dataclass(frozen=True, slots=True)

@@ -65,7 +65,7 @@ from dataclasses import replace
 from farmd.base.phrases import counted
 from farmd.mirror.protocol import claims, execution, resigning, source, tally, target
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Connect, Disconnect, MirrorCommand, MirrorEventType, Recover, StopAgent
+from farmd.mirror.protocol.commands import Connect, Disconnect, MirrorCommand, Recover, StopAgent
 from farmd.mirror.protocol.events import (
     ChangedToOperator,
     CheckpointEnded,
@@ -99,6 +99,7 @@ from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
+from farmd.model.events import MirrorEventType
 from farmd.model.generation import knows
 
 

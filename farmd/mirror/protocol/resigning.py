@@ -19,18 +19,12 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims, refusals
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import (
-    Checkpoint,
-    Disconnect,
-    MirrorEventType,
-    StopAgent,
-    StopReceiving,
-    StopServing,
-)
+from farmd.mirror.protocol.commands import Checkpoint, Disconnect, StopAgent, StopReceiving, StopServing
 from farmd.mirror.protocol.events import DiskHangs
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.requests import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
+from farmd.model.events import MirrorEventType
 
 
 def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims
 from farmd.mirror.protocol.acks import AckGate
-from farmd.mirror.protocol.commands import Disconnect, MarkEverything, MirrorEventType, StartResync
+from farmd.mirror.protocol.commands import Disconnect, MarkEverything, StartResync
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
 from farmd.model.arbiter import ClaimReason
+from farmd.model.events import MirrorEventType
 from farmd.model.generation import BLANK, Cause, Generation
 
 

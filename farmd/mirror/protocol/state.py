@@ -13,7 +13,6 @@ from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.commands import (
     Flush,
     MirrorCommand,
-    MirrorEventType,
     Persist,
     PublishEvent,
     RequestDone,
@@ -25,6 +24,7 @@ from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import Accept, Demote, MirrorRequest, Promote, Stop
 from farmd.model.arbiter import Claim, Register
+from farmd.model.events import MirrorEventType
 from farmd.model.generation import BLANK, Cause, HistoryEntry, extended, knows
 from farmd.model.nodes import NodeId
 from farmd.model.transitions import ANY, BEGIN, Transitions

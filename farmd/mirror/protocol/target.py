@@ -4,19 +4,13 @@
 from __future__ import annotations
 
 from farmd.mirror.protocol import claims
-from farmd.mirror.protocol.commands import (
-    ClearActivityLog,
-    Disconnect,
-    MarkEverything,
-    MirrorEventType,
-    StartReceiving,
-    StopReceiving,
-)
+from farmd.mirror.protocol.commands import ClearActivityLog, Disconnect, MarkEverything, StartReceiving, StopReceiving
 from farmd.mirror.protocol.events import CopyIsIntact
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
 from farmd.model.arbiter import ClaimReason
+from farmd.model.events import MirrorEventType
 
 _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY, MirrorPhase.TARGET}
 """The phases in which a node obeys `BecomeTarget`. The simulator sees only WAITING; the others are a precaution."""

@@ -9,7 +9,7 @@ import pytest
 
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
-from farmd.metrics.families import ATTACH_MODES, CHANGES, PHASES, ExporterFacts, Reading, Scrape, families
+from farmd.metrics.families import ATTACH_MODES, PHASES, ExporterFacts, Reading, Scrape, families
 from farmd.metrics.totals import Totals
 from farmd.model.answers import (
     CheckData,
@@ -24,6 +24,7 @@ from farmd.model.answers import (
     ProblemData,
     TrialData,
 )
+from farmd.model.events import MirrorEventType
 from farmd.model.nodes import MemberState, Role
 from tests.unit.fake_farmd import farm_status, member
 
@@ -280,13 +281,11 @@ def test_changes_and_takeovers_come_from_events() -> None:
 
 
 def test_the_words_are_those_of_the_other_rooms() -> None:
-    from farmd.cluster.protocol.values.commands import EventType, Phase
+    from farmd.cluster.protocol.values.commands import Phase
     from farmd.config.farm.values import AttachMode
 
     assert set(PHASES) == set(Phase)
     assert set(ATTACH_MODES) == set(AttachMode) - {AttachMode.AUTO}
-    counted = {*CHANGES.values(), "view.started", "lease.lost", "engine.stalled", "request.done", "request.expired"}
-    assert counted <= set(EventType)
 
 
 @pytest.mark.parametrize("facts", [NODE, WITNESS], ids=["node", "witness"])
@@ -295,7 +294,6 @@ def test_the_same_answers_give_the_same_metrics(facts: ExporterFacts) -> None:
 
 
 def test_a_mirrors_slow_peer_is_counted() -> None:
-    from farmd.mirror.protocol.commands import MirrorEventType
 
     counted = Totals().fold(
         [event(1, MirrorEventType.PEER_SLOW), event(2, "engine.stalled"), event(3, MirrorEventType.PEER_SLOW)]

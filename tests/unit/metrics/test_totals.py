@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from farmd.daemon.runtime.events import EventLog
-from farmd.metrics.totals import BOUNDS_MS, FAILOVER, Durations, Memory, Totals
+from farmd.metrics.totals import BOUNDS_MS, Durations, Memory, Totals
 from farmd.model.answers import EventData
 
 
@@ -51,14 +51,14 @@ def test_a_duration_falls_into_the_first_bucket_that_holds_it(milliseconds: floa
 
 def test_only_phases_that_an_event_carries_are_observed() -> None:
     seen = Totals().fold(
-        [event(1, FAILOVER, detect_ns=5_000_000, agree_ns="soon", program_ns=-1), event(2, detect_ns=7)]
+        [event(1, "failover.done", detect_ns=5_000_000, agree_ns="soon", program_ns=-1), event(2, detect_ns=7)]
     )
     assert seen.failovers["detect"].sum_ns == 5_000_000
     assert sum(seen.failovers["agree"].counts) == sum(seen.failovers["program"].counts) == 0
 
 
 EVENTS = st.lists(
-    st.tuples(st.sampled_from([FAILOVER, "view.started", "lease.lost"]), st.integers(0, 2 * 10**10)), max_size=30
+    st.tuples(st.sampled_from(["failover.done", "view.started", "lease.lost"]), st.integers(0, 2 * 10**10)), max_size=30
 )
 
 
@@ -81,10 +81,10 @@ def test_an_unreadable_file_is_no_file(tmp_path: Path, text: str) -> None:
 
 def test_other_buckets_than_ours_start_the_histogram_anew(tmp_path: Path) -> None:
     path = tmp_path / "metrics.json"
-    Memory(path).save(Totals().fold([event(1, FAILOVER, detect_ns=1)]))
+    Memory(path).save(Totals().fold([event(1, "failover.done", detect_ns=1)]))
     path.write_text(path.read_text().replace('"bounds_ms": [1,', '"bounds_ms": [3,'))
     found = Memory(path).load()
-    assert found.counts == {FAILOVER: 1}
+    assert found.counts == {"failover.done": 1}
     assert found.failovers == Totals().failovers
 
 

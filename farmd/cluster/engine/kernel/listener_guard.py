@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
-from farmd.cluster.protocol.values.commands import Event, EventType, GuardClients
+from farmd.cluster.protocol.values.commands import Event, GuardClients
 from farmd.host.net.listeners import is_served
+from farmd.model.events import EventType
 from farmd.model.rules import Address, Protocol, Rule, with_listeners
 from farmd.model.unavailability import Unavailability
 

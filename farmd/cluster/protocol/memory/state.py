@@ -13,12 +13,13 @@ from farmd.cluster.protocol.memory.leases import Lease, Promises
 from farmd.cluster.protocol.memory.pace import BeatPace
 from farmd.cluster.protocol.memory.patience import SwitchPatience
 from farmd.cluster.protocol.memory.peers import Peer
-from farmd.cluster.protocol.values.commands import Command, Event, EventType, GuardClients, Happened, Remember
+from farmd.cluster.protocol.values.commands import Command, Event, GuardClients, Happened, Remember
 from farmd.cluster.protocol.values.messages import Propose, Start
 from farmd.cluster.protocol.values.requests import RequestId
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MARGIN_NS, Settings
 from farmd.config.farm.values import BEATS_PER_LEASE
 from farmd.model.buckets import NO_OWNERS, PlaneOf
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED, Planes
 from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, VoterSet, first_voter_set

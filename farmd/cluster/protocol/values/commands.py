@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, MemberState, NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, View, VoterSet
@@ -87,44 +88,6 @@ class Send:
     """If `to` is None: the members that do not get it."""
     is_routine: bool = False
     """The receivers need not wake for it (`Node.may_doze`)."""
-
-
-class EventType(StrEnum):
-    """What happened, for people and for scripts."""
-
-    VIEW_STARTED = "view.started"
-    CONFIG_IN_FORCE = "config.in-force"
-    """This node uses another configuration than before."""
-    CONFIG_LACKING = "config.lacking"
-    MEMBER_JOINED = "member.joined"
-    MEMBER_LEFT = "member.left"
-    MEMBER_FAILED = "member.failed"
-    MEMBER_DRAINED = "member.drained"
-    MEMBER_READY = "member.ready"
-    FAILOVER_DONE = "failover.done"
-    """Buckets of a failed member were taken over: how long each phase of that took here."""
-    CLIENTS_ANSWERED = "clients.answered"
-    """New clients had sent SYNs while their buckets had no owner; this node answered them when it took over."""
-    SERVICE_LOST = "service.lost"
-    """Nothing listens any more where a rule leads; its group's clients go to nodes that can serve all of it."""
-    SERVICE_BACK = "service.back"
-    WEIGHT_CHANGED = "weight.changed"
-    SHARE_GIVEN = "share.given"
-    """A node cannot serve a group, so other nodes take its new clients."""
-    SHARE_TAKEN = "share.taken"
-    SHARE_DOUBTED = "share.doubted"
-    """This node keeps the group of a database closed until its farmd vouches for it."""
-    LEASE_LOST = "lease.lost"
-    LEASE_REGAINED = "lease.regained"
-    ALONE_STARTED = "alone.started"
-    ALONE_ENDED = "alone.ended"
-    ENGINE_STALLED = "engine.stalled"
-    ENGINE_ORPHANED = "engine.orphaned"
-    """No daemon came back: this node gives its clients away, and leaves the farm a while later."""
-    UNDO_LATE = "undo.late"
-    """This node has not undone an unconfirmed change in time: it gives its clients away, so that the others can."""
-    REQUEST_DONE = "request.done"
-    REQUEST_EXPIRED = "request.expired"
 
 
 @dataclass(frozen=True, slots=True)

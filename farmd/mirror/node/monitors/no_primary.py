@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 
 from farmd.mirror.node.context import AgentContext
-from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.events import MirrorInput, PeerLost, PeerSaid
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
+from farmd.model.events import MirrorEventType
 
 
 class PrimaryMonitor:

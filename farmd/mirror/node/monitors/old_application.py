@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.node.peer_messages import OldApplicationState
-from farmd.mirror.protocol.commands import MirrorEventType
+from farmd.model.events import MirrorEventType
 
 
 class OldApplication:

@@ -32,7 +32,7 @@ from farmd.mirror.node.local.child import ChildProcess
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.protocol.acks import AckGate, AckMode
-from farmd.mirror.protocol.commands import MirrorEventType, PublishEvent
+from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
     CopyTouched,
@@ -44,6 +44,7 @@ from farmd.mirror.protocol.events import (
     ServingEnded,
 )
 from farmd.mirror.resync.log_resync import LogResyncResult
+from farmd.model.events import MirrorEventType
 
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""

@@ -9,7 +9,7 @@ import pytest
 
 from farmd.cluster.protocol.asking import fold
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.values.commands import EventType, Phase, Send, WriteLease
+from farmd.cluster.protocol.values.commands import Phase, Send, WriteLease
 from farmd.cluster.protocol.values.messages import (
     Ask,
     Fetch,
@@ -25,6 +25,7 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.values import Profile
+from farmd.model.events import EventType
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
 from farmd.model.view import NO_BALLOT, Departures, successor
 from tests.unit.cluster.protocol.playbook import (

@@ -58,7 +58,6 @@ from farmd.mirror.protocol.commands import (
     Disconnect,
     MarkEverything,
     MirrorCommand,
-    MirrorEventType,
     PublishEvent,
     ReadRegister,
     RequestDone,
@@ -83,6 +82,7 @@ from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.log_resync import LogResyncResult
 from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.events import MirrorEventType
 from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.trees.checksum import Difference, DifferenceKind, PassMode
