@@ -11,9 +11,7 @@ import os
 import statistics
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from bench.report import publish, table
 from tests.mirror.support.nodes import TwoNodes
@@ -23,15 +21,6 @@ FOLDERS, FILES = 60, 100
 MB = 1 << 20
 CHANGED_MB = 512
 SLOWDOWN = 1.5
-
-
-@dataclass(frozen=True)
-class Beside:
-    """The application's writes beside the mirror's work."""
-
-    write_us: float
-    paces: list[dict[str, Any]]
-    """What the node has shown of its throttle meanwhile."""
 
 
 @contextlib.contextmanager
@@ -79,8 +68,8 @@ def _overwrite(path: Path) -> None:
             file.write(os.urandom(MB))
 
 
-def beside_verify(tag: str, slowdown: float) -> Beside:
-    """While all files are compared. With a `slowdown` of 0 there is no throttle."""
+def beside_verify(tag: str, slowdown: float) -> float:
+    """Microseconds of a write while all files are compared. With a `slowdown` of 0 there is no throttle."""
     with TwoNodes(tag, slowdown=slowdown) as nodes:
         one = nodes.one
         for node in nodes.nodes:
@@ -93,13 +82,11 @@ def beside_verify(tag: str, slowdown: float) -> Beside:
             one.wait("verifying", lambda status: (status["resync"] or {}).get("bytes_read", 0) > 0)
             if slowdown:
                 _writes_us(one.data / "busy", 3)  # It finds its rate.
-            write_us = _writes_us(one.data / "busy", 1)
-        pace = one.api().mirror("m").data["pace"]  # At once: a moment without writes, and nothing is limited.
-        return Beside(write_us, [dict(pace)] if pace else [])
+            return _writes_us(one.data / "busy", 1)
 
 
-def beside_failback(tag: str, slowdown: float) -> Beside:
-    """While the other node gets what it has missed, from the log."""
+def beside_failback(tag: str, slowdown: float) -> float:
+    """Microseconds of a write while the other node gets what it has missed, from the log."""
     with TwoNodes(tag, slowdown=slowdown) as nodes:
         one, two = nodes.nodes
         _overwrite(one.data / "large")
@@ -110,22 +97,20 @@ def beside_failback(tag: str, slowdown: float) -> Beside:
         _overwrite(one.data / "large")
         two.start()
         took: list[float] = []
-        paces: list[dict[str, Any]] = []
         end = time.monotonic() + 120
         with _on_one_core(nodes):
-            while not (status := one.api().mirror("m").data)["in_sync"]:
+            while not one.api().mirror("m").data["in_sync"]:
                 assert time.monotonic() < end
                 took.append(_writes_us(one.data / "busy", 0.2))
-                paces += [dict(status["pace"])] if status["pace"] else []
         assert one.status()["last_resync"]["plan"] == "log"
-        return Beside(statistics.mean(took), paces)
+        return statistics.mean(took)
 
 
 def main() -> None:
     """Measure, print a table, keep JSON."""
     cases = []
     for case, measure in (("verify", beside_verify), ("failback", beside_failback)):
-        free, throttled = (measure(f"bt{os.getpid() % 10_000}", slowdown).write_us for slowdown in (0, SLOWDOWN))
+        free, throttled = (measure(f"bt{os.getpid() % 10_000}", slowdown) for slowdown in (0, SLOWDOWN))
         ratio = round(throttled / free, 2)
         cases.append({"case": case, "free_us": round(free), "throttled_us": round(throttled), "ratio": ratio})
     print(table(["beside a", "us without throttle", "us with it", "ratio"], [list(case.values()) for case in cases]))

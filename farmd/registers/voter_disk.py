@@ -52,7 +52,7 @@ class VoterDisk:
         return Voter(voter_set_for_registers(voter_set), cells, self._write, self.forgot()).answer(ask)
 
     def migrate(self) -> None:
-        """Take over the registers that the first release's witness has kept as `FOLDER/NAME`. Raises OSError."""
+        """Take over the registers that a witness of release a8d736c1 has kept as `FOLDER/NAME`. Raises OSError."""
         for path in self._folder.glob("*"):
             if _NAME.fullmatch(path.name):
                 if not (self._folder / "cells" / path.name).exists():  # Else a crash came before the renaming.

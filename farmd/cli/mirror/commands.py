@@ -19,10 +19,10 @@ from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.mirror.directories import directories_of
 from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
-from farmd.compat.state_option import with_state
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
+from farmd.compat.state_option import with_state
 from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
 from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
 from farmd.findings.catalogue.health import (

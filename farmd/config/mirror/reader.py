@@ -55,7 +55,7 @@ WANTED = "wanted"
 """A file of this name exists as long as farmd must keep the mirror's agent running, also after a reboot."""
 SOCKET = "node.sock"
 FIRST_FILE, FIRST_SOCKET = "mirror.json", "api.sock"
-"""The first release's names for FILE and SOCKET."""
+"""The names of FILE and SOCKET in release a8d736c1."""
 MODULE_KEYS = "mirror-keys"
 """The folder with the keys of modules' mirrors, beside the folder of all mirrors."""
 IMAGE_FILE = "farmd.image"
@@ -351,7 +351,7 @@ def load(folder: Path) -> MirrorConfig:
 
 
 def _migrate(old: Path) -> None:
-    """Write the first release's settings as FILE, and keep them under another name. Raises ConfigError.
+    """Write the settings of release a8d736c1 as FILE, and keep them under another name. Raises ConfigError.
 
     FILE is durable before the old name goes, so a crash leaves one of them. `parse` then judges the values.
     """

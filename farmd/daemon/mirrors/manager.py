@@ -433,7 +433,7 @@ class Mirrors(Controller):
         wanted, process = self._is_wanted(name), self._process(name)
         try:
             status: Any = await GetAgentStatus().send(process.ask, within_s=within_s)
-            status.setdefault("outdated", True)  # An agent of the previous release does not say it.
+            status.setdefault("outdated", True)  # An agent of release 80bd2e1d does not say it.
         except DaemonUnreachable:
             status = stopped_status(self.folder(name))
             if (first := FirstAgent(self.folder(name))).runs():
@@ -509,7 +509,7 @@ class Mirrors(Controller):
         found = mirror_finding(status, has_module=module is not None)
         if "findings" in status:
             is_ours = any(one["code"] != PEER_LOST.code for one in status["findings"])
-        else:
+        else:  # An agent of release 80bd2e1d, or none.
             is_ours = has_own_failure(status, self._named(name, str(peer.get("trouble", ""))))
         if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
             return found

@@ -107,7 +107,7 @@ def cover(config: MirrorConfig, folder: Path) -> None:
         with _explained(path):
             os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
             if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
-                make_shared(path)  # The previous release has made private covers: see `_hide`.
+                make_shared(path)  # Release 80bd2e1d has made private covers: see `_hide`.
                 continue
             if found := users(path, BACKING):
                 raise _note_use(folder, path, found)
@@ -188,7 +188,7 @@ def own_mounts(folder: Path) -> list[Path]:
 
 def close_copies(folder: Path) -> None:
     """Unmount all of `own_mounts`. Else a stopped mirror would keep the directory's file system in use."""
-    homes = (folder, new_mounts(folder))
+    homes = (folder, new_mounts(folder))  # Release 80bd2e1d mounts in `folder`.
     for place in reversed(own_mounts(folder)):
         unmount_all(place)
         if any(each.path in [home / APART for home in homes] for each in MountTable().way_to(place)[-1:]):

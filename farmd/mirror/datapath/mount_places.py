@@ -26,7 +26,7 @@ def new_mounts(folder: Path) -> Path:
 
 
 def mounts(folder: Path) -> Path:
-    """Where this mirror's mounts are now: in `folder` itself while an agent of the previous release has them there."""
+    """Where this mirror's mounts are now: in `folder` itself while an agent of release 80bd2e1d has them there."""
     return folder if os.path.ismount(folder / APART) else new_mounts(folder)
 
 

@@ -5,7 +5,7 @@ FOLDER, which holds the node's settings and state, is deleted. The replicated di
 ordinary ones again. farmd starts this as a process of its own, because farmd.service may not unmount. In image mode the
 files are first copied out of the image (`packing`).
 
-After an agent of the previous release was killed, a directory's files can still be written through a mount below
+After an agent of release 80bd2e1d was killed, a directory's files can still be written through a mount below
 FOLDER. Deleting FOLDER then would delete those files, too. So this module unmounts first.
 """
 

@@ -171,7 +171,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
         claim=claim,
         bases=frozenset(bases),
         history=history,
-        tally=_TALLY.unpack_from(slot, rest)[0] if rest < end else 0,  # The first release's records have none.
+        tally=_TALLY.unpack_from(slot, rest)[0] if rest < end else 0,  # Release a8d736c1 wrote none.
         gave_up_mixed=bool(flags & _GAVE_UP_MIXED),
     )
     return record, counter

@@ -11,8 +11,6 @@ Settings and fault travel in the message `register`, which also says whether the
 (`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
 (`AddressMonitor`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
 in `answers`. Before it replies, a peer with a blank copy also checks whether it has files (`has_files`).
-
-A peer of an earlier release names only its arbiter. The missing fields are no reason to refuse a request.
 """
 
 from __future__ import annotations
@@ -161,9 +159,9 @@ class FailoverCheck:
     async def _ask(self) -> bool:
         """Have the peer read the register now. Returns False if no answer comes.
 
-        Returns True without asking if the peer is lost, has sent no `register` yet, or is of an earlier release.
+        Returns True without asking if the peer is lost, or has sent no `register` yet.
         """
-        if not self._said.ack:  # Earlier releases send no "ack".
+        if not self._said.ack:
             return True
         question = self._questions = self._questions + 1
         self.notify_peer(asks=question)

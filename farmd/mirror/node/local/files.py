@@ -3,20 +3,19 @@
 
 from __future__ import annotations
 
-import shutil
 import time
 from pathlib import Path
 
 from farmd.base.clock import boot_ns
-from farmd.base.files.durable import sync_folder
 from farmd.channel.keys import Keys
-from farmd.config.mirror.reader import FIRST_SOCKET, MirrorConfig, remember
+from farmd.compat.activity_log import drop_old_activity_log
+from farmd.config.mirror.reader import MirrorConfig, remember
 from farmd.mirror.datapath import covers, directories, directory_identity
 from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
-from farmd.mirror.node.local import disk, journal
+from farmd.mirror.node.local import disk
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.generation import BLANK
 from farmd.model.nodes import NodeId
@@ -33,7 +32,7 @@ class AgentFiles:
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""
         refuse_half_removed(folder)
-        _drop_first_release_files(folder)
+        drop_old_activity_log(folder)
         first = config.directories[0]
         self.image = Image(Path(first.path), folder, first.name) if first.image_bytes else None
         if self.image is not None:
@@ -64,20 +63,6 @@ class AgentFiles:
                 directory_identity.check(folder, found, holds_copy=holds_copy)
         remember(folder, config)
         directories.set_watched(folder, is_watched=True)
-
-
-def _drop_first_release_files(folder: Path) -> None:
-    """Delete the first release's activity log and memos. The next resync compares everything; the record stays.
-
-    That log looks like a valid one, but was kept by other rules. The folder of the memos goes last: it shows that
-    there is still something to delete. The caller must hold the agent's lock.
-    """
-    if (memos := folder / "records").is_dir():
-        for name in (journal.FILE, "mending", FIRST_SOCKET):
-            (folder / name).unlink(missing_ok=True)
-        sync_folder(folder)
-        shutil.rmtree(memos)
-        sync_folder(folder)
 
 
 def core_settings(config: MirrorConfig, *, has_module: bool = False) -> MirrorSettings:

@@ -82,7 +82,7 @@ def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
 def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     # The activity log knows nothing of the new files, and names the others by their directory's number.
     NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
-    OwnFiles(old, folder, read_record(folder / "record"))  # The previous release has not noted what was mirrored.
+    OwnFiles(old, folder, read_record(folder / "record"))  # Release 80bd2e1d has not noted what was mirrored.
     dropped = _without(old, new)
     covers.uncover(dropped, folder)
     for each in dropped.directories:

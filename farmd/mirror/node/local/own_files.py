@@ -57,7 +57,7 @@ class OwnFiles:
         if record is not None:
             try:
                 stored = json.loads(self._file.detail)
-            except ValueError:  # The previous release has made this mirror.
+            except ValueError:  # Release 80bd2e1d has made this mirror.
                 stored = {} if record.is_blank else dict.fromkeys(map(_key, config.directories))
         self._since_ns = {each: stored.get(_key(each), _ALL) for each in config.directories}
         """For each directory: files that have changed since then are its own. None: it has no own files."""

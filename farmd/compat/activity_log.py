@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The activity log of release a8d736c1, which looks like a valid one but was kept by other rules."""
+
+import shutil
+from pathlib import Path
+
+from farmd.base.files.durable import sync_folder
+from farmd.config.mirror.reader import FIRST_SOCKET
+
+
+def drop_old_activity_log(folder: Path) -> None:
+    """Delete that log and the memos. The next resync compares everything; the record stays.
+
+    The folder of the memos goes last: it shows that there is still something to delete. The caller must hold the
+    agent's lock.
+    """
+    if (memos := folder / "records").is_dir():
+        for name in ("journal", "mending", FIRST_SOCKET):
+            (folder / name).unlink(missing_ok=True)
+        sync_folder(folder)
+        shutil.rmtree(memos)
+        sync_folder(folder)
