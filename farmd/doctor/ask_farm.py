@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
-import socket
 import stat
 from collections.abc import Sequence
 from contextlib import suppress
@@ -20,16 +20,17 @@ from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, load
 from farmd.config.text_file import decode_anyhow
-from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, PortHolder, VipFacts
+from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
+from farmd.doctor.farm import HEARD
 from farmd.filter.routes import peer_macs
 from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
 from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
+from farmd.host.vips import setup
 from farmd.model.answers import MirrorData
 from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
 
 _API_TIMEOUT_S = 2.0
 _PEER_TIMEOUT_S = 0.6
@@ -38,38 +39,24 @@ _LARGEST_KEY = 65536
 
 def vips(config: FarmConfig, links: Sequence[InterfaceFacts]) -> list[VipFacts]:
     """Every VIP with its places and who else claims it on `links`. Raises KernelError."""
-    holders = places()
+    holders = setup.vip_places(config)
     claimed, peers = claims.rivals(config, links), peer_macs(config)
-    return [VipFacts(vip, holders.get(vip, ()), tuple(sorted(claimed[vip] - peers))) for vip in config.vips]
+    return [VipFacts(vip, holders[vip], tuple(sorted(claimed[vip] - peers))) for vip in config.vips]
 
 
-def gateway_answers(config: FarmConfig, address: Address, link: InterfaceFacts) -> bool:
-    """Whether the gateway at `address` answers the question that farmd asks. Raises KernelError."""
-    flooded = config.shared_mac if config.filters else None
-    return asyncio.run(gateway.reachable(address, link, _PEER_TIMEOUT_S, config.me.addresses[0], flooded))
+def gateway_answers(config: FarmConfig, link: InterfaceFacts) -> bool:
+    """Whether the gateway answers the question that farmd asks. Raises KernelError."""
+    return asyncio.run(gateway.gateway_answers(config, link, _PEER_TIMEOUT_S))
 
 
 def ports(config: ClusterConfig) -> list[PortFacts]:
     """Whether the membership port is free on each of this member's addresses."""
     found = []
     for address in config.me.addresses:
-        error = _try_port(address, config.port)
+        error = port_owner.bind_error(str(address), config.port) if address in places() else errno.EADDRNOTAVAIL
         holder = port_owner.find(address, config.port) if error else None
-        known = None
-        if holder is not None:
-            known = PortHolder(holder.pid, holder.command, is_engine="farmd.cluster.engine.process" in holder.words)
-        found.append(PortFacts(address, config.port, error, known))
+        found.append(PortFacts(address, config.port, error, holder))
     return found
-
-
-def _try_port(address: Address, port: int) -> int:
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    with socket.socket(family, socket.SOCK_DGRAM) as attempt:
-        try:
-            attempt.bind((str(address), port))
-        except OSError as error:
-            return error.errno or 0
-    return 0
 
 
 def key_file(path: Path) -> KeyFacts:
@@ -159,7 +146,7 @@ async def _ask_peers(config: FarmConfig, others: list[Member], states: dict[str,
 
 async def _ask_peer(config: ClusterConfig, peer: Member, states: dict[str, str] | None) -> PeerFacts:
     state = None if states is None else states.get(peer.name)
-    if state in ("up", "draining", "drained"):
+    if state in HEARD:
         return PeerFacts(peer.name, state, ())
     silent, unasked = [], []
     for own, address in zip(config.me.addresses, peer.addresses, strict=False):

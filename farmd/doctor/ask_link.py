@@ -6,15 +6,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from farmd.base.net import sysctl
 from farmd.doctor.facts import LinkFacts, XdpProgram
 from farmd.filter import ingress
 from farmd.filter.kernel import Program, program_name, xdp_presence
 from farmd.host.net import ethtool, link_state
-from farmd.host.net.addresses import places
+from farmd.host.net.addresses import ipv6_of
+from farmd.host.vips.setup import QUIET, setting_of
 from farmd.model.interfaces import InterfaceFacts
-
-_SETTINGS = ("arp_ignore", "arp_announce", "rp_filter")
 
 
 def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:
@@ -29,11 +27,8 @@ def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:
         features=ethtool.features(interface.name),
         queues=ethtool.receive_queues(interface.name),
         cpus=os.cpu_count() or 1,
-        settings={name: _effective(interface.name, name) for name in _SETTINGS},
-        has_link_local=any(
-            address.version == 6 and address.is_link_local and interface.name in names
-            for address, names in places().items()
-        ),
+        settings={name: setting_of(interface.name, name) for name in (*QUIET, "rp_filter")},
+        has_link_local=any(address.is_link_local for address in ipv6_of(interface.name)),
     )
 
 
@@ -56,9 +51,3 @@ def _own_number(pin_dir: Path) -> int:
             return program.identity()[0]
     except FileNotFoundError:
         return 0
-
-
-def _effective(interface: str, name: str) -> int | None:
-    """The kernel takes the higher of `all` and the interface's own."""
-    values = [sysctl.read(f"ipv4/conf/{where}/{name}") for where in ("all", interface)]
-    return max((value for value in values if value is not None), default=None)

@@ -10,7 +10,7 @@ from http import HTTPStatus
 
 from farmd.doctor.facts import HealthFacts, LinkFacts, VipFacts
 from farmd.doctor.finding import Diagnosis, found, ok
-from farmd.doctor.link import QUIET, state
+from farmd.doctor.link import state
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_BEHIND_BALANCER,
     FENCE_ABSENT,
@@ -20,6 +20,7 @@ from farmd.findings.catalogue.doctor import (
     LEFTOVER_FILTER,
     VIP_NOT_ON_HOST,
 )
+from farmd.host.vips.setup import QUIET
 
 
 def delivery() -> Diagnosis:

@@ -173,7 +173,7 @@ def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool)
 def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
     if config.profile is Profile.AVAILABLE and config.gateway is not None:
         for each in _interfaces(config)[0][:1]:  # farmd asks on the first.
-            yield farm.gateway(config.gateway, each.name, ask_farm.gateway_answers(config, config.gateway, each))
+            yield farm.gateway(config.gateway, each.name, ask_farm.gateway_answers(config, each))
 
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:

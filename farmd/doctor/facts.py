@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from farmd.base.net.port_owner import Holder
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -78,22 +79,13 @@ class LinkFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class PortHolder:
-    """A process that has the membership port on one of this node's addresses."""
-
-    pid: int
-    command: str
-    is_engine: bool
-
-
-@dataclass(frozen=True, slots=True)
 class PortFacts:
     """The membership port on one of this node's addresses. `error` is the kernel's errno, 0 if it could be had."""
 
     address: Address
     port: int
     error: int
-    holder: PortHolder | None
+    holder: Holder | None
 
 
 @dataclass(frozen=True, slots=True)

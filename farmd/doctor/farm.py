@@ -42,7 +42,7 @@ from farmd.model.answers import MirrorData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
 
-_WELL = ("up", "draining", "drained")
+HEARD = ("up", "draining", "drained")
 _ON_ITS_WAY = ("joining", "left")
 
 
@@ -94,7 +94,7 @@ def port(facts: PortFacts) -> Diagnosis:
     if facts.error == errno.EADDRNOTAVAIL:
         return found("port", MEMBER_ADDRESS_MISSING(address=facts.address))
     holder = facts.holder
-    if holder is not None and holder.is_engine:
+    if holder is not None and "farmd.cluster.engine.process" in holder.words:
         return ok("port", f"{place} is used by farmd's engine (pid {holder.pid})")
     if facts.error == errno.EADDRINUSE:
         who = f"{holder.command} (pid {holder.pid})" if holder else "another process"
@@ -125,7 +125,7 @@ def key_file(facts: KeyFacts) -> Diagnosis:
 def peer(facts: PeerFacts) -> Diagnosis:
     """Whether farmd hears the peer. If farmd does not run: whether the peer's addresses answer."""
     addresses = ", ".join(map(str, facts.silent))
-    if facts.state in _WELL:
+    if facts.state in HEARD:
         return ok("peer", f"{facts.name} is {facts.state}")
     if facts.state in _ON_ITS_WAY:
         return found("peer", PEER_NOT_SERVING(peer=facts.name, state=facts.state))

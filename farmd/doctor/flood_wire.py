@@ -3,12 +3,10 @@
 
 from __future__ import annotations
 
-import select
-import socket
 import time
 
 from farmd.base.errors import reason
-from farmd.base.net.packet_socket import PacketSocket
+from farmd.base.net.packet_socket import PacketSocket, arriving
 from farmd.config.farm.values import FarmConfig
 from farmd.doctor.flood import FloodTally, FrameTarget, decode, encode
 from farmd.findings.catalogue.tools import FLOOD_TEST_FAILED
@@ -29,14 +27,9 @@ def run(config: FarmConfig, link: InterfaceFacts, seconds: float) -> FloodTally:
             while time.monotonic() < end:
                 for kind in FrameTarget:
                     wire.send(encode(config, link.mac, tally.hail(kind)))
-                _listen(config, wire, tally, time.monotonic() + _EVERY_S)
+                for frame in arriving(wire, _EVERY_S):
+                    if (hail := decode(config, frame)) is not None:
+                        tally.take(hail)
     except OSError as error:
         raise FLOOD_TEST_FAILED.error(interface=link.name, cause=reason(error)) from error
     return tally
-
-
-def _listen(config: FarmConfig, wire: socket.socket, tally: FloodTally, until: float) -> None:
-    while (left := until - time.monotonic()) > 0 and select.select([wire], [], [], left)[0]:
-        hail = decode(config, wire.recv(2048))
-        if hail is not None:
-            tally.take(hail)

@@ -42,11 +42,7 @@ def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     yield capabilities(facts)
     yield program(facts)
     yield bpffs(facts, pin_dir)
-    yield clock(facts)
-    yield realtime(facts)
-    yield memory_lock(facts)
-    if facts.selinux:
-        yield selinux(facts)
+    yield from judge_without_filter(facts)
 
 
 def judge_external(facts: HostFacts) -> Iterator[Diagnosis]:

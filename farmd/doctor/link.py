@@ -30,6 +30,7 @@ from farmd.findings.catalogue.doctor import (
     VLAN_OFFLOAD_ON,
 )
 from farmd.findings.catalogue.interfaces import NATIVE_MODE_UNFIT
+from farmd.host.vips.setup import QUIET, RP_STRICT
 from farmd.model.interfaces import ONE_BUFFER_MTU, InterfaceFacts
 
 # fmt: off
@@ -45,11 +46,8 @@ _ATTACH_UNNOTICED = frozenset(("tun", "virtio_net"))
 _NO_FOREIGN_SOURCE = frozenset(("ipvlan", "ipvtap"))
 """Kinds of links that share the MAC address of the one below."""
 _WIRELESS = frozenset(("iwlwifi", "ath9k", "ath10k_pci", "ath11k_pci", "mt7921e", "rtw88_pci", "rtw89_pci", "brcmfmac"))
-QUIET = {"arp_ignore": 1, "arp_announce": 2}
-"""At least these values keep the kernel from answering for VIPs. farmd sets them."""
 _MODE_WORDS = {"native": "xdpdrv", "generic": "xdpgeneric", "offloaded": "xdpoffload"}
 """What `ip link` calls the modes."""
-_STRICT = 1
 _SETTING_WHY = {
     "arp_ignore": "the kernel answers ARP for the VIP with this node's own MAC",
     "arp_announce": "the kernel may announce the VIP with this node's own MAC",
@@ -240,7 +238,7 @@ def link_local(facts: LinkFacts) -> Diagnosis:
 def reverse_path(facts: LinkFacts) -> Diagnosis:
     """With strict filtering the kernel drops clients whom it would answer through another interface."""
     value = facts.settings.get("rp_filter")
-    if value != _STRICT:
+    if value != RP_STRICT:
         return ok("rp-filter", f"{facts.name}: rp_filter is {value or 0}")
     if facts.ours is None:
         return ok("rp-filter", f"{facts.name}: rp_filter is strict; farmd makes it loose when it starts")

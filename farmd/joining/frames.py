@@ -11,11 +11,10 @@ import contextlib
 import secrets
 import socket
 import struct
-import time
 from collections.abc import Callable, Iterator
 from ipaddress import IPv4Address
 
-from farmd.base.net.packet_socket import PacketSocket
+from farmd.base.net.packet_socket import PacketSocket, arriving
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.findings.catalogue.founding import FORWARDED_FRAMES_BLOCKED, NEW_SERVER_NOT_FLOODED, TEST_FRAMES_FORBIDDEN
 from farmd.host.frames import neighbour
@@ -28,7 +27,7 @@ from farmd.model.rules import Address
 _FRAME = struct.Struct("!6s6sH4s6s6s16s")
 """Destination, source, EtherType; question or answer; destination and source for the answer; a nonce.
 
-Only releases before 0.4.0 name a source for the answer."""
+Only release 80bd2e1d names a source for the answer."""
 _ASKS, _ANSWERS = b"fjq1", b"fjr1"
 _SHORTEST, _LONGEST = 60, 2048
 _BROADCAST = b"\xff" * 6
@@ -89,8 +88,7 @@ def floods_to(link: InterfaceFacts, asked: Address | None, virtual_mac: bytes) -
 
         def is_answered(mac: bytes) -> bool:
             # Send from our own address: a switch that saw the virtual MAC as a source would stop flooding it.
-            request = neighbour.arp_request(mac, None, asked)
-            question = request[:6] + link.mac + request[12:]
+            question = neighbour.arp_request(mac, None, asked, link.mac)
             return _ask(wire, question, lambda frame: frame[:6] == mac and neighbour.is_arp_reply(frame, asked))
 
         return is_answered(virtual_mac) or not is_answered(link.mac)
@@ -99,11 +97,8 @@ def floods_to(link: InterfaceFacts, asked: Address | None, virtual_mac: bytes) -
 def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool]) -> bool:
     for _ in range(_TRIES):
         wire.send(question)
-        until = time.monotonic() + _TRY_S
-        while time.monotonic() < until:
-            with contextlib.suppress(TimeoutError):
-                if is_answer(wire.recv(_LONGEST)):
-                    return True
+        if any(map(is_answer, arriving(wire, _TRY_S))):
+            return True
     return False
 
 

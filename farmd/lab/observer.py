@@ -7,7 +7,6 @@ are the kernel's receive times (CLOCK_REALTIME, nanoseconds).
 
 from __future__ import annotations
 
-import ctypes
 import select
 import socket
 import struct
@@ -16,12 +15,14 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
+from farmd.base.net.packet_socket import PacketSocket
+from farmd.host.frames.packet_filter import attach
 from farmd.lab.netns import in_namespace
 from farmd.lab.packets import Announcement, Flow, capture_filter, read_announcement, read_syn
 from farmd.lab.plan import GROUP_MAC, VIP, VIP6, VIRTUAL_MAC, LabPlan
 
 _ETH_P_ALL = 0x0003
-_SO_ATTACH_FILTER, _SO_RCVBUFFORCE, _SO_TIMESTAMPNS = 26, 33, 35
+_SO_RCVBUFFORCE, _SO_TIMESTAMPNS = 33, 35
 _SOL_PACKET, _PACKET_STATISTICS, _PACKET_OUTGOING = 263, 6, 4
 _RECEIVE_BUFFER = 32 << 20
 _BURST = 256
@@ -136,9 +137,7 @@ class Observer:
         for _ in range(_BURST):
             try:
                 frame, extra, _, address = capture.recvmsg(256, 64)
-            except BlockingIOError:
-                return
-            except OSError:  # the port went away under us, and with it everything there was to see
+            except OSError:  # Nothing more is there, or the port is gone.
                 return
             self._note(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
 
@@ -199,14 +198,10 @@ def _in_words(plan: LabPlan, one: Asked) -> str:
 
 def open_capture(device: str) -> socket.socket:
     """A non-blocking packet socket on `device` of the calling thread's namespace, for `capture_filter` frames."""
-    capture = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-    program = capture_filter()
-    buffer = ctypes.create_string_buffer(program)
-    header = struct.pack("HxxxxxxP", len(program) // 8, ctypes.addressof(buffer))
-    capture.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, header)
+    capture = PacketSocket()
+    attach(capture, list(struct.iter_unpack("HBBI", capture_filter())))
     capture.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER)
     capture.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
-    capture.setblocking(False)
     capture.bind((device, _ETH_P_ALL))
     return capture
 

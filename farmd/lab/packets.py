@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, ip_address
 
-from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.base.net.checksum import DONT_FRAGMENT, ip_packet
 from farmd.model.rules import Address
 
 FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
@@ -46,15 +46,8 @@ class Segment:
 def syn_frame(flow: Flow, sequence: int, source_mac: bytes, target_mac: bytes) -> bytes:
     """A whole Ethernet frame with a SYN of `flow`."""
     head = struct.pack("!HHIIBBHHH", flow.port, flow.vport, sequence, 0, _TCP_BYTES // 4 << 4, SYN, 64240, 0, 0)
-    source, target = flow.client.packed, flow.vip.packed
-    total = packet_checksum(source, target, _TCP, head + _MSS_OPTION)
-    tcp = head[:16] + struct.pack("!HH", total, 0) + _MSS_OPTION
-    if flow.vip.version == 4:
-        ip = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(tcp), 0, 0x4000, 64, _TCP, 0) + source + target
-        ip = ip[:10] + struct.pack("!H", internet_checksum(ip)) + ip[12:]
-    else:
-        ip = struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, 64) + source + target
-    return target_mac + source_mac + struct.pack("!H", _ETHERTYPE[flow.vip.version]) + ip + tcp
+    packet = ip_packet(flow.client, flow.vip, _TCP, head + _MSS_OPTION, flags=DONT_FRAGMENT)
+    return target_mac + source_mac + struct.pack("!H", _ETHERTYPE[flow.vip.version]) + packet
 
 
 def read_syn(frame: bytes) -> Segment | None:

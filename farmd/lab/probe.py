@@ -16,6 +16,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.lab.netns import in_namespace
 from farmd.lab.observer import Asked, Observer
 from farmd.lab.packets import Flow, syn_frame
@@ -156,7 +157,7 @@ class _Sender:
     def _open(self, device: str) -> dict[int, socket.socket]:
         """By IP version. Where VIPs have no MAC of their own, the client's kernel finds out where to send."""
         if self._target is not None:
-            wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # protocol 0: it never receives
+            wire = PacketSocket()
             wire.bind((device, 0))
             return {4: wire, 6: wire}
         return {

@@ -4,6 +4,12 @@
 from __future__ import annotations
 
 import struct
+from socket import IPPROTO_ICMPV6, IPPROTO_TCP, IPPROTO_UDP
+
+from farmd.model.rules import Address
+
+_CHECKSUM_AT: dict[int, int] = {IPPROTO_TCP: 16, IPPROTO_UDP: 6, IPPROTO_ICMPV6: 2}
+DONT_FRAGMENT = 0x4000
 
 
 def internet_checksum(data: bytes) -> int:
@@ -18,3 +24,19 @@ def internet_checksum(data: bytes) -> int:
 def packet_checksum(source: bytes, destination: bytes, protocol: int, message: bytes) -> int:
     """The same over a TCP, UDP or ICMPv6 message, which includes both IP addresses (RFC 8200, 8.1)."""
     return internet_checksum(source + destination + struct.pack("!II", len(message), protocol) + message)
+
+
+def ip_packet(
+    source: Address, to: Address, protocol: int, message: bytes, *, hops: int = 64, tos: int = 0, flags: int = 0
+) -> bytes:
+    """Return a TCP, UDP or ICMPv6 message as an IP packet, with all checksums filled in. `flags` are IPv4's."""
+    at = _CHECKSUM_AT[protocol]
+    checksum = packet_checksum(source.packed, to.packed, protocol, message)
+    if protocol == IPPROTO_UDP and not checksum:
+        checksum = 0xFFFF  # 0 says that there is none.
+    message = message[:at] + checksum.to_bytes(2) + message[at + 2 :]
+    ends = source.packed + to.packed
+    if source.version == 6:
+        return struct.pack("!IHBB", 6 << 28 | tos << 20, len(message), protocol, hops) + ends + message
+    head = struct.pack("!BBHHHBB", 0x45, tos, 20 + len(message), 0, flags, hops, protocol)
+    return head + internet_checksum(head + ends).to_bytes(2) + ends + message

@@ -3,14 +3,19 @@
 
 from __future__ import annotations
 
+import select
 import socket
 import struct
+import time
+from collections.abc import Iterator
+from contextlib import suppress
 
 _SOL_PACKET = 263
 _ADD_MEMBERSHIP = 1
 _MULTICAST = 0
 _PROMISCUOUS = 1
 _UNICAST = 3
+_FRAME_BYTES = 2048
 
 
 class PacketSocket(socket.socket):
@@ -25,3 +30,19 @@ class PacketSocket(socket.socket):
         """Let an interface take the frames for `mac`, or else all frames, while this socket is open."""
         kind = (_MULTICAST if mac[0] & 1 else _UNICAST) if mac else _PROMISCUOUS
         self.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, struct.pack("=iHH8s", ifindex, kind, len(mac), mac))
+
+
+def queued(wire: socket.socket, most_frames: int, most_bytes: int = _FRAME_BYTES) -> Iterator[bytes]:
+    """Yield the frames that a socket has received. Of a flood, the rest stays there."""
+    with suppress(OSError):  # Nothing more is there, or the interface is gone.
+        for _ in range(most_frames):
+            yield wire.recv(most_bytes)
+
+
+def arriving(wire: socket.socket, within_s: float) -> Iterator[bytes]:
+    """Wait for frames, and yield them until the time is over. Raises OSError."""
+    end_s = time.monotonic() + within_s
+    poller = select.poll()
+    poller.register(wire, select.POLLIN)
+    while (left_s := end_s - time.monotonic()) > 0 and poller.poll(left_s * 1000):
+        yield wire.recv(_FRAME_BYTES)

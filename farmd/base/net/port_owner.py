@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import struct
 from collections.abc import Iterable
 from contextlib import suppress
@@ -14,6 +15,7 @@ from pathlib import Path
 from farmd.model.rules import Address
 
 _PROC = Path("/proc")
+_IP_FREEBIND = 15
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +30,17 @@ class Holder:
         """The program and its first two arguments, for messages. Any user chooses them, so they are made harmless."""
         text = " ".join((Path(self.words[0]).name, *self.words[1:3])) if self.words else "unknown"
         return "".join(each if each.isprintable() else "?" for each in text[:100])
+
+
+def bind_error(address: str, port: int) -> int:
+    """Return the errno with which the kernel refuses this UDP port; 0 if it is free."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+            trial.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # The address may come later.
+            trial.bind((address, port))
+    except OSError as error:
+        return error.errno or 0
+    return 0
 
 
 def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:

@@ -38,7 +38,7 @@ from farmd.findings.catalogue.founding import DELIVERY_CROSSES_ROUTER
 from farmd.findings.catalogue.mirror_changes import STANDBY_MAY_TAKE_OVER, STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.host import systemd
 from farmd.host.frames import claims
-from farmd.host.frames.gateway import reachable
+from farmd.host.frames.gateway import gateway_answers
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import setup, unfiltered
 from farmd.joining import founding, frames, network
@@ -84,8 +84,7 @@ def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
         return
     link, me = interfaces.facts(interfaces.for_clients(config))[0], config.me
     with suppress(OSError):  # This server lacks the means to ask, which says nothing about the gateway.
-        flooded = config.shared_mac if config.filters else None
-        if not asyncio.run(reachable(config.gateway, link, _GATEWAY_S, me.addresses[0], flooded)):
+        if not asyncio.run(gateway_answers(config, link, _GATEWAY_S)):
             yield GATEWAY_DOES_NOT_ANSWER.error(gateway=config.gateway, interface=link.name, me=me.name)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
@@ -14,7 +15,7 @@ from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
-from farmd.host.frames.gateway import reachable
+from farmd.host.frames.gateway import gateway_answers
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -41,7 +42,7 @@ class GatewayMonitor(Controller):
         """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
         super().__init__()
         self._facts = facts
-        self._question = _EVERY_S, config.me.addresses[0], config.shared_mac if config.filters else None
+        self._config = replace(config, gateway=gateway)
         self._engine, self._lockout = engine, lockout
         self._gateway, self._interface, self._me = gateway, facts().name, config.me
         self._misses = 0
@@ -68,7 +69,7 @@ class GatewayMonitor(Controller):
         """Ask the gateway, and tell the engine the result. A server that is locked out reports "no"."""
         may_be_alone = await self._lockout.may_be_alone()
         asked_ns = boot_ns()
-        answers = may_be_alone and await reachable(self._gateway, self._facts(), *self._question)
+        answers = may_be_alone and await gateway_answers(self._config, self._facts(), _EVERY_S)
         self._misses = self._misses + 1 if may_be_alone and not answers else 0
         await self._engine.call(SetGateway(answers, asked_ns))
         return StepResult(again_s=_EVERY_S)

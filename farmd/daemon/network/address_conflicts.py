@@ -11,9 +11,10 @@ from contextlib import suppress
 from time import monotonic
 
 from farmd.base.errors import FarmError, KernelError
+from farmd.base.net.packet_socket import PacketSocket
 from farmd.base.waiting import readable
 from farmd.cluster.engine.calls import AnnounceVips
-from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements, open_wire
+from farmd.cluster.engine.kernel.announcer import Whereabouts, announcements
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -140,7 +141,7 @@ class AddressConflicts(Controller):
             if self.seen.see(claim):
                 self._emit("address.claimed", self.finding(claim).text)
             address, _ = claim
-            with suppress(OSError, KernelError), open_wire() as wire:
+            with suppress(OSError, KernelError), PacketSocket() as wire:
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
                     wire.sendto(frame, (name, 0))
 

@@ -19,13 +19,14 @@ from contextlib import closing, suppress
 from time import monotonic
 
 from farmd.base.errors import KernelError
+from farmd.base.net.packet_socket import queued
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.routes import KernelRoutes
 from farmd.filter.tables import marker
 from farmd.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
 from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, accept_if, hear
+from farmd.host.frames.packet_filter import accept_if, bytes_at, hear
 from farmd.host.frames.reach import FRAME_BYTES, Seals
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
@@ -78,8 +79,9 @@ class ForwardingProbes:
         """Use `links` instead of the former ones. Raises KernelError."""
         self.close()
         for link in links:
-            to_me = [(LOAD_WORD, 0, int.from_bytes(link.mac[:4])), (LOAD_HALF, 4, int.from_bytes(link.mac[4:]))]
-            self._wires.append((link, hear(link.name, ETH_P_FARM, list(accept_if(to_me))), LoneProbes()))
+            self._wires.append(
+                (link, hear(link.name, ETH_P_FARM, list(accept_if(bytes_at(0, link.mac)))), LoneProbes())
+            )
 
     def poll(self) -> None:
         """End a round and begin the next one, if it is time."""
@@ -125,9 +127,4 @@ class ForwardingProbes:
 
     def _read(self, wire: socket.socket) -> set[bytes]:
         """The source addresses of the probes that have come."""
-        sources = set()
-        with suppress(OSError):  # Nothing more is there, or the interface is gone.
-            for _ in range(_AT_ONCE):
-                if (heard := self._seals.open(wire.recv(FRAME_BYTES))) is not None:
-                    sources.add(heard[1])
-        return sources
+        return {heard[1] for frame in queued(wire, _AT_ONCE, FRAME_BYTES) if (heard := self._seals.open(frame))}

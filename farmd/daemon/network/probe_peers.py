@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
 
+from farmd.base.net.packet_socket import queued
 from farmd.base.tasks import Tasks
 from farmd.config.farm.values import FarmConfig
 from farmd.host.frames import client_probe
@@ -141,11 +142,9 @@ class ProbePeers:
     def _read(self, link: InterfaceFacts) -> None:
         frames = []
         for wire in (self._quiet_wires[link], self._wires[link]):
-            with suppress(OSError):  # Nothing more is there, or the interface is down.
-                for _ in range(_AT_ONCE):
-                    frame = wire.recv(_FRAME_BYTES)
-                    if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
-                        frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
+            for frame in queued(wire, _AT_ONCE, _FRAME_BYTES):
+                if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
+                    frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
         for to, mac, said in sorted(frames, key=lambda one: one[2]["n"]):
             self._hear(link, to, mac, said)
 

@@ -3,15 +3,12 @@
 
 from __future__ import annotations
 
-import select
 import socket
-import time
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.errors import KernelError, reason
-from farmd.base.net.packet_socket import PacketSocket
+from farmd.base.net.packet_socket import PacketSocket, arriving, queued
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
 from farmd.host.frames import neighbour
@@ -88,11 +85,8 @@ def heard(
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
     include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
     """
-    found = set()
-    for ear in ears:
-        with suppress(OSError):  # Nothing more is there, or the interface is gone.
-            for _ in range(_AT_ONCE):
-                found.add(read_claim(ear.recv(_FRAME_BYTES), (*config.vips, *config.me.addresses)))
+    addresses = (*config.vips, *config.me.addresses)
+    found = {read_claim(frame, addresses) for ear in ears for frame in queued(ear, _AT_ONCE)}
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
     return {one for one in found if one and one[0] in config.shared_vips and one[1] != config.virtual_mac}, stolen
 
@@ -126,27 +120,18 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
             if asked:
                 with PacketSocket() as wire:
                     wire.bind((link.name, protocol))
-                    _ask(wire, asked, link, source, found)
+                    for vip, mac in _ask(wire, asked, link.mac, source):
+                        found[vip].add(mac)
     except OSError as error:
         raise CANNOT_ASK_ABOUT_VIPS.error(interface=link.name, cause=reason(error)) from error
     return found
 
 
-def _ask(
-    wire: socket.socket,
-    asked: Sequence[Address],
-    link: InterfaceFacts,
-    source: IPv6Address | None,
-    found: dict[Address, set[bytes]],
-) -> None:
+def _ask(wire: PacketSocket, vips: Sequence[Address], mac: bytes, source: IPv6Address | None) -> Iterator[AddressClaim]:
     for _ in range(_ATTEMPTS):
-        for vip in asked:
-            wire.send(_question(vip, link.mac, source))
-        end = time.monotonic() + _PATIENCE_S
-        while (left := end - time.monotonic()) > 0 and select.select([wire], [], [], left)[0]:
-            claim = read_claim(wire.recv(_FRAME_BYTES), asked)
-            if claim is not None:
-                found[claim[0]].add(claim[1])
+        for vip in vips:
+            wire.send(_question(vip, mac, source))
+        yield from (claim for frame in arriving(wire, _PATIENCE_S) if (claim := read_claim(frame, vips)))
 
 
 def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:

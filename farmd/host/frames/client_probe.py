@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.base.net.checksum import DONT_FRAGMENT, ip_packet
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.base.waiting import readable
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, Instruction, accept_if, attach
@@ -28,7 +28,6 @@ PAYLOAD = b"farmd probe\n"
 _QUESTION = struct.pack("!6H", SEQUENCE >> 16, 0, 1, 0, 0, 0) + b"\2id\6server\0" + struct.pack("!HH", 16, 3)
 """`id.server CH TXT` (RFC 4892), without recursion. Any answer counts, also a refusal."""
 _SYN, _RST = 0x02, 0x04
-_HOPS = 64
 _ETHERTYPE = {4: 0x0800, 6: 0x86DD}
 _HEADER_BYTES = {4: 20, 6: 40}
 _ICMP = {4: 1, 6: 58}
@@ -65,7 +64,7 @@ class ClientProbe:
         if self.protocol is Protocol.TCP:
             return self._segment(SEQUENCE, _SYN)
         payload, ends = _QUESTION if self.is_answerable else PAYLOAD, self.ends
-        return self._packet(struct.pack("!4H", ends.client_port, ends.vip_port, 8 + len(payload), 0) + payload, 6)
+        return self._packet(struct.pack("!4H", ends.client_port, ends.vip_port, 8 + len(payload), 0) + payload)
 
     def reset(self) -> bytes:
         """The IP packet that ends the half-open connection."""
@@ -95,16 +94,10 @@ class ClientProbe:
         """With the option MSS: firewalls take a SYN without one for an attack."""
         ports, option = (self.ends.client_port, self.ends.vip_port), struct.pack("!BBH", 2, 4, 1220) * (flags == _SYN)
         words = 5 + len(option) // 4
-        return self._packet(struct.pack("!HHIIBBHHH", *ports, sequence, 0, words << 4, flags, 65535, 0, 0) + option, 16)
+        return self._packet(struct.pack("!HHIIBBHHH", *ports, sequence, 0, words << 4, flags, 65535, 0, 0) + option)
 
-    def _packet(self, message: bytes, checksum_at: int) -> bytes:
-        client, vip, number = self.ends.client.packed, self.ends.vip.packed, PROTOCOL_NUMBER[self.protocol]
-        checksum = packet_checksum(client, vip, number, message) or 0xFFFF
-        message = message[:checksum_at] + checksum.to_bytes(2) + message[checksum_at + 2 :]
-        if self.ends.vip.version == 6:
-            return struct.pack("!IHBB", 6 << 28, len(message), number, _HOPS) + client + vip + message
-        head = struct.pack("!BBHHHBB", 0x45, 0, 20 + len(message), 0, 0x4000, _HOPS, number)
-        return head + internet_checksum(head + client + vip).to_bytes(2) + client + vip + message
+    def _packet(self, message: bytes) -> bytes:
+        return ip_packet(self.ends.client, self.ends.vip, PROTOCOL_NUMBER[self.protocol], message, flags=DONT_FRAGMENT)
 
 
 async def ask(probes: Sequence[ClientProbe], interface: str, mac: bytes, within_s: float) -> list[Outcome]:

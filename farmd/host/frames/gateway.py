@@ -15,15 +15,23 @@ from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.lack import is_lack
 from farmd.base.net.packet_socket import PacketSocket
+from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
-from farmd.host.net.addresses import interface_of, places
+from farmd.host.net.addresses import interface_of, ipv6_of
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
 ATTEMPTS = 3
 """Questions asked within one timeout, evenly spaced: one lost frame is not a lost gateway."""
 _FRAME_BYTES = 2048
+
+
+async def gateway_answers(config: FarmConfig, interface: InterfaceFacts, timeout_s: float) -> bool:
+    """Return whether the gateway of profile `available` answers this node. Raises as `reachable` does."""
+    assert config.gateway is not None
+    flooded = config.shared_mac if config.filters else None
+    return await reachable(config.gateway, interface, timeout_s, config.me.addresses[0], flooded)
 
 
 async def reachable(
@@ -77,8 +85,7 @@ def _questions(
 
 def _own(interface: InterfaceFacts) -> IPv6Address:
     """The interface's link-local address, or the one that it would have."""
-    own = (one for one, names in places().items() if isinstance(one, IPv6Address) and interface.name in names)
-    return next((one for one in own if one.is_link_local), neighbour.link_local(interface.mac))
+    return next((one for one in ipv6_of(interface.name) if one.is_link_local), neighbour.link_local(interface.mac))
 
 
 async def _ask(

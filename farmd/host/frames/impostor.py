@@ -9,13 +9,12 @@ reads only ARP frames, so that other packets cost nothing.
 from __future__ import annotations
 
 import socket
-from contextlib import suppress
 from ipaddress import IPv4Address
 
+from farmd.base.net.packet_socket import queued
 from farmd.host.frames.neighbour import ETH_P_ARP
-from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, accept_if, hear
+from farmd.host.frames.packet_filter import accept_if, bytes_at, hear
 
-_FRAME_BYTES = 64
 _AT_ONCE = 64
 """Frames read in one call. A host that sends more is named all the same."""
 _SENDER = slice(28, 32)
@@ -24,14 +23,9 @@ _SENDER = slice(28, 32)
 
 def listen(interface: str, mac: bytes) -> socket.socket:
     """A socket with the ARP frames that come in by `interface` from the MAC address `mac`. Raises KernelError."""
-    first, last = int.from_bytes(mac[:4]), int.from_bytes(mac[4:])
-    return hear(interface, ETH_P_ARP, [*accept_if([(LOAD_WORD, 6, first), (LOAD_HALF, 10, last)])])
+    return hear(interface, ETH_P_ARP, [*accept_if(bytes_at(6, mac))])
 
 
 def senders(heard: socket.socket) -> set[IPv4Address]:
     """The IPv4 addresses of hosts that have sent from that MAC address since the last call; not all of a flood."""
-    found = set()
-    with suppress(OSError):  # Nothing more is there, or the interface is gone.
-        for _ in range(_AT_ONCE):
-            found.add(IPv4Address(heard.recv(_FRAME_BYTES)[_SENDER].ljust(4, b"\0")))
-    return found
+    return {IPv4Address(frame[_SENDER].ljust(4, b"\0")) for frame in queued(heard, _AT_ONCE)}

@@ -6,7 +6,7 @@ from __future__ import annotations
 import struct
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.base.net.checksum import packet_checksum
+from farmd.base.net.checksum import ip_packet, packet_checksum
 from farmd.model.rules import Address
 
 ETH_P_ARP = 0x0806
@@ -54,8 +54,7 @@ def arp_announcement(mac: bytes, address: IPv4Address, sender: bytes | None = No
 
     `sender`: the MAC address that it comes from, if that is another.
     """
-    body = _ARP.pack(*_ARP_ETHERNET, _ARP_REQUEST, mac, address.packed, bytes(6), address.packed)
-    return _frame(_BROADCAST, sender or mac, ETH_P_ARP, body)
+    return arp_request(mac, address, address, sender)
 
 
 def announcement(mac: bytes, address: Address, sender: bytes | None = None) -> bytes:
@@ -95,9 +94,8 @@ def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address, an
     testing `target` just then gives it up (RFC 4862, 5.4.3). `answer_to`: the MAC address of `source`, if not `mac`.
     """
     option = _SOURCE_MAC_OPTION + (answer_to or mac) if source else b""
-    sender = source.packed if source else bytes(16)
     message = struct.pack("!BBH4x", _SOLICITATION, 0, 0) + target.packed + option
-    return _discovery(mac, sender, solicited_group(target), message)
+    return _discovery(mac, source or IPv6Address(0), solicited_group(target), message)
 
 
 def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None) -> bytes:
@@ -106,7 +104,7 @@ def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None)
     `sender`: the MAC address that it comes from, if that is another.
     """
     message = struct.pack("!BBHI", _ADVERTISEMENT, 0, 0, _OVERRIDE) + address.packed + _TARGET_MAC_OPTION + mac
-    return _discovery(sender or mac, address.packed, _ALL_NODES, message)
+    return _discovery(sender or mac, address, _ALL_NODES, message)
 
 
 def is_advertisement(frame: bytes, target: IPv6Address) -> bool:
@@ -153,11 +151,10 @@ def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
     return sender, message
 
 
-def _discovery(mac: bytes, source: bytes, group: IPv6Address, message: bytes) -> bytes:
+def _discovery(mac: bytes, source: IPv6Address, group: IPv6Address, message: bytes) -> bytes:
     """A frame from `mac` to a group, with an ICMPv6 message that has no checksum yet."""
-    message = message[:2] + packet_checksum(source, group.packed, _ICMPV6, message).to_bytes(2) + message[4:]
-    header = _IPV6.pack(6 << 28, len(message), _ICMPV6, _HOP_LIMIT, source, group.packed)
-    return _frame(b"\x33\x33" + group.packed[12:], mac, ETH_P_IPV6, header + message)
+    packet = ip_packet(source, group, _ICMPV6, message, hops=_HOP_LIMIT)
+    return _frame(b"\x33\x33" + group.packed[12:], mac, ETH_P_IPV6, packet)
 
 
 def _frame(destination: bytes, source: bytes, protocol: int, body: bytes) -> bytes:

@@ -25,6 +25,12 @@ Field = tuple[int, int, int]
 """How to load it (`LOAD_...`), where it is, and the value that it must have."""
 
 
+def bytes_at(start: int, value: bytes) -> list[Field]:
+    """Return the fields of a packet that has `value`, of even length, at the offset `start`."""
+    parts = {start + at: value[at : at + 4] for at in range(0, len(value), 4)}
+    return [(LOAD_WORD if len(part) == 4 else LOAD_HALF, at, int.from_bytes(part)) for at, part in parts.items()]
+
+
 def accept_if(fields: Sequence[Field]) -> Iterator[Instruction]:
     """Instructions that accept a packet with all these `fields`, and else go on behind them."""
     for place, (load, at, value) in enumerate(fields):

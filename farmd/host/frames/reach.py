@@ -23,9 +23,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from farmd.base.errors import reason
+from farmd.base.net.packet_socket import queued
 from farmd.config.farm.values import FarmConfig
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import LOAD_HALF, LOAD_WORD, Instruction, accept_if, attach, hear
+from farmd.host.frames.packet_filter import Instruction, accept_if, attach, bytes_at, hear
 
 _RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
 """Which run of farmd sent the frame, its number in that run, and the seal on all that."""
@@ -192,16 +193,10 @@ class Reach:
         self._wires = []
 
     def _read(self, wire: socket.socket) -> set[MacPair]:
-        found, strange = set(), 0
-        with suppress(OSError):  # Nothing more is there, or the interface is gone.
-            for _ in range(_AT_ONCE):
-                if (heard := self._seals.open(wire.recv(FRAME_BYTES))) is not None:
-                    found.add(heard)
-                else:
-                    strange += 1
-        if strange >= _FLOOD:
+        opened = [self._seals.open(frame) for frame in queued(wire, _AT_ONCE, FRAME_BYTES)]
+        if opened.count(None) >= _FLOOD:
             self._siege = _SIEGE_ROUNDS
-        return found
+        return set(filter(None, opened))
 
     def _admitted(self) -> list[Instruction]:
         """The socket's filter: only frames for the two addresses, and during a flood only from known nodes."""
@@ -209,10 +204,7 @@ class Reach:
         for to in (self._choice.usual, self._choice.spare):
             ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
             for way in ways:
-                words = len(way) // 4 * 4
-                fields = [(LOAD_WORD, at, int.from_bytes(way[at : at + 4])) for at in range(0, words, 4)]
-                fields += [(LOAD_HALF, words, int.from_bytes(way[words:]))] if way[words:] else []
-                program += accept_if(fields)
+                program += accept_if(bytes_at(0, way))
         return program
 
 

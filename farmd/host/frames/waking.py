@@ -22,13 +22,12 @@ from contextlib import suppress
 from itertools import product
 
 from farmd.base.errors import KernelError
-from farmd.base.net.checksum import packet_checksum
+from farmd.base.net.checksum import ip_packet
 from farmd.host.net import conntrack, sockets
 from farmd.model.rules import Address, ClientConnection
 
 _ACK = 0x10
 _OFFSET = 5 << 4
-_HOPS = 64
 _HALF_OF_ALL_NUMBERS = 1 << 31
 _ANSWER_S = 0.5
 """How long a client's answer may take. A strict firewall lets the answer in only while the entry is there."""
@@ -95,11 +94,5 @@ def wake(one: ClientConnection) -> None:
 
 
 def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
-    vip, client = one.vip.packed, one.client.packed
     header = struct.pack("!HHIIBBHHH", one.vip_port, one.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0)
-    segment = header[:16] + packet_checksum(vip, client, socket.IPPROTO_TCP, header).to_bytes(2) + header[18:]
-    if one.vip.version == 4:
-        start = struct.pack("!BBHHHBBH", 0x45, 0, 40, 0, 0, _HOPS, socket.IPPROTO_TCP, 0)
-    else:
-        start = struct.pack("!IHBB", 6 << 28, len(segment), socket.IPPROTO_TCP, _HOPS)
-    return start + vip + client + segment
+    return ip_packet(one.vip, one.client, socket.IPPROTO_TCP, header)

@@ -6,7 +6,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterator
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 
 from farmd.base.errors import FarmError, reason
 from farmd.findings.catalogue.system import ADDRESSES_NOT_LISTED
@@ -40,6 +40,11 @@ def places() -> dict[Address, tuple[str, ...]]:
 def interface_of(address: Address) -> str:
     """The interface that has `address`; "" if none has. Raises KernelError."""
     return next(iter(places().get(address, ())), "")
+
+
+def ipv6_of(interface: str) -> list[IPv6Address]:
+    """Return the IPv6 addresses of an interface. Raises KernelError."""
+    return [one for one, names in places().items() if isinstance(one, IPv6Address) and interface in names]
 
 
 def on_interface(index: int) -> list[Address]:

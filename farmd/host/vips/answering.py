@@ -20,7 +20,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.net import sysctl
 from farmd.base.phrases import listed
 from farmd.config.farm.values import FarmConfig
-from farmd.host.net.addresses import places
+from farmd.host.net.addresses import ipv6_of, places
 from farmd.host.net.link_ioctl import carrier_of, uses_arp
 from farmd.host.net.netlink import refused
 from farmd.host.net.routes import FAR, KernelWay, advertised_s, knows_a_router, silent_routers, way
@@ -196,9 +196,8 @@ def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFa
     """
     if not any(vip.version == 6 for vip in config.host_vips):
         return
-    there = places()
     for name in config.interfaces:
-        own = [address for address, names in there.items() if address.version == 6 and name in names]
+        own = ipv6_of(name)
         if own and not any(address.is_link_local for address in own) and uses_arp(name, ask):
             text = f"{name} has no IPv6 link-local address (fe80::), so new IPv6 clients get no answer from this node"
             step = f"Add one, with a number N that no other host has: `ip address add fe80::N/64 dev {name}`"

@@ -58,8 +58,9 @@ _NUD_PERMANENT = 0x80
 _IFA_F_NODAD = 0x02
 _FOREVER = 0xFFFFFFFF
 _NO_FILTER = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSPC, errno.ENOMEM}
-_RP_STRICT, _RP_LOOSE = 1, 2
-_QUIET = {"arp_ignore": 1, "arp_announce": 2}
+RP_STRICT, _RP_LOOSE = 1, 2
+QUIET = {"arp_ignore": 1, "arp_announce": 2}
+"""At least these values keep the kernel from answering for VIPs."""
 _ARP_IGNORE = "ipv4/conf/all/arp_ignore"
 _BY_INTERFACE, _BY_SUBNET, _BY_SCOPE = 1, 2, 3
 """The values of `arp_ignore`."""
@@ -102,14 +103,24 @@ def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[st
     return phrases
 
 
+def vip_places(config: FarmConfig) -> dict[Address, tuple[str, ...]]:
+    """Return the interfaces that have each VIP. Those where keepalived may still have a floating VIP do not count."""
+    holders = places()
+    return {
+        vip: tuple(name for name in holders.get(vip, ()) if name in VIP_HOMES or vip not in config.floating_vips)
+        for vip in config.vips
+    }
+
+
 def vip_faults(config: FarmConfig) -> dict[Address, FarmError]:
     """The VIPs of `config` that this host cannot have as it is now, and why. Changes nothing."""
     if config.me.role is Role.WITNESS:
         return {}
-    found, holders = {}, places()
+    found = {}
+    holders = vip_places(config)
     for vip in config.host_vips:
-        there = set(holders.get(vip, ()))
-        if (astray := there - VIP_HOMES) and config.filters and vip not in config.floating_vips:
+        there = set(holders[vip])
+        if (astray := there - VIP_HOMES) and config.filters:
             found[vip] = VIP_CONFIGURED_ELSEWHERE.error(address=vip, interface=min(astray))
         elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
             found[vip] = IPV6_OFF_ON_LO.error(address=vip)
@@ -245,13 +256,15 @@ def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list
     """The kernel's settings that farmd needs, each with its least value."""
     if not any(vip.version == 4 for vip in vips):
         return []
-    wanted = [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in _QUIET.items()]
-    # The kernel takes the higher of `all` and the interface, so a strict `all` can be loosened for one interface.
-    everywhere = sysctl.read("ipv4/conf/all/rp_filter")
-    for name in (f"ipv4/conf/{interface}/rp_filter" for interface in interfaces):
-        if max(everywhere or 0, sysctl.read(name) or 0) == _RP_STRICT:
-            wanted.append((name, _RP_LOOSE))
-    return wanted
+    wanted = [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in QUIET.items()]
+    strict = (name for name in interfaces if setting_of(name, "rp_filter") == RP_STRICT)
+    return wanted + [(f"ipv4/conf/{name}/rp_filter", _RP_LOOSE) for name in strict]
+
+
+def setting_of(interface: str, key: str) -> int | None:
+    """Return the IPv4 setting that counts for an interface: the higher of `all` and its own."""
+    values = [sysctl.read(f"ipv4/conf/{where}/{key}") for where in ("all", interface)]
+    return max((value for value in values if value is not None), default=None)
 
 
 def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:

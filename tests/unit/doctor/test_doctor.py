@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.net.port_owner import Holder
 from farmd.cli.output import Style
 from farmd.cli.report.doctor import render
 from farmd.config.farm.values import AttachMode, Delivery
@@ -23,7 +24,6 @@ from farmd.doctor.facts import (
     LinkFacts,
     PeerFacts,
     PortFacts,
-    PortHolder,
     VipFacts,
     XdpProgram,
 )
@@ -287,13 +287,13 @@ def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
         (0, None, OK, "is free"),
         (
             errno.EADDRINUSE,
-            PortHolder(5, "python3 -m farmd.cluster.engine.process", is_engine=True),
+            Holder(5, ("python3", "-m", "farmd.cluster.engine.process")),
             OK,
             "used by farmd's engine",
         ),
         (
             errno.EADDRINUSE,
-            PortHolder(5, "socat UDP-LISTEN:4804", is_engine=False),
+            Holder(5, ("socat", "UDP-LISTEN:4804")),
             FAIL,
             "socat UDP-LISTEN:4804 (pid 5)",
         ),
@@ -302,7 +302,7 @@ def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
         (errno.EACCES, None, FAIL, "Permission denied"),
     ],
 )
-def test_port(error: int, holder: PortHolder | None, level: Level, text: str) -> None:
+def test_port(error: int, holder: Holder | None, level: Level, text: str) -> None:
     assert_finding(farm.port(PortFacts(ip_address("192.0.2.1"), 4804, error, holder)), level, text)
 
 

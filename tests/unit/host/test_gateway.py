@@ -257,7 +257,7 @@ def test_the_gateway_is_asked_from_the_mac_address_that_the_interface_has_now(wi
     watch = GatewayMonitor(GW4, lambda: facts, replace(AVAILABLE, delivery=Delivery.DIRECTED), engine, AsyncMock())
     node.ip("link set eth0 address 02:fa:00:01:00:77")
     (facts,) = node.run(interfaces.facts, ["eth0"])
-    with patch("farmd.daemon.membership.gateway.reachable", wraps=reachable) as asked, pytest.raises(EOFError):
+    with patch("farmd.host.frames.gateway.reachable", wraps=reachable) as asked, pytest.raises(EOFError):
         node.run(asyncio.run, watch.run())
     assert {call.args[1].mac.hex(":") for call in asked.call_args_list} == {"02:fa:00:01:00:77"}
     assert any(call.kwargs["reachable"] for call in engine.ask.call_args_list)

@@ -19,6 +19,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 from farmd.base.net import sysctl
 from farmd.config.farm import reader
 from farmd.config.farm.values import AttachMode, Delivery, FarmConfig
+from farmd.doctor import ask_farm, farm
 from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.host.net import interfaces
@@ -88,6 +89,16 @@ def test_vips_are_on_lo_where_nothing_picks_them_as_a_source(bench: Bench) -> No
     assert (v6["local"], v6["prefixlen"], v6["preferred_life_time"]) == ("fd01::100", 128, 0)
     assert v6["nodad"]
     assert not v6.get("tentative")
+
+
+@pytest.mark.parametrize("is_floating", [False, True])
+def test_doctor_and_daemon_agree_on_a_vip_that_an_interface_has(bench: Bench, is_floating: bool) -> None:
+    bench.apply()
+    bench.host.ip("address add 10.1.0.100/24 dev eth0")
+    config = replace(bench.config, floating_vips=bench.config.vips if is_floating else ())
+    named = {one.address for one in bench.host.run(ask_farm.vips, config, ()) if farm.vip_place(one, True).code}
+    assert named == set(bench.host.run(setup.vip_faults, config))
+    assert len(named) == (0 if is_floating else 1)
 
 
 def test_a_second_time_changes_nothing(bench: Bench) -> None:

@@ -121,17 +121,12 @@ class Announcer:
     def _burst(self, frames: list[tuple[str, bytes]]) -> None:
         if not frames or not self._may():
             return
-        self._wire = self._wire or open_wire()
+        self._wire = self._wire or PacketSocket()
         for interface, frame in frames[:_BURST]:
             with suppress(OSError):  # The interface is down or full: the next round comes.
                 self._wire.sendto(frame, (interface, 0))
         if rest := frames[_BURST:]:
             self._timers.append(asyncio.get_running_loop().call_later(_PAUSE_S, self._burst, rest))
-
-
-def open_wire() -> socket.socket:
-    """A socket that sends whole frames and receives none."""
-    return PacketSocket()
 
 
 def own_macs(places: Whereabouts) -> dict[str, bytes]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 
-from farmd.base.net.checksum import internet_checksum, packet_checksum
+from farmd.base.net.checksum import ip_packet
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.findings.catalogue.engine import FRAMES_DIVERTED
@@ -84,7 +84,7 @@ class BroadcastFrames:
                 self._wire = PacketSocket(has_header=False)
             own, other = ip_address(source[0]), ip_address(to[0])
             where = (local_interface(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
-            self._wire.sendto(packet(own, other, udp(own, other, source[1], to[1], datagram)), where)
+            self._wire.sendto(packet(own, other, source[1], to[1], datagram), where)
 
     def close(self) -> None:
         """Send no more."""
@@ -92,18 +92,7 @@ class BroadcastFrames:
             self._wire.close()
 
 
-def udp(source: Address, destination: Address, port: int, to_port: int, payload: bytes) -> bytes:
-    """`payload` behind a UDP header."""
-    header = struct.pack("!HHH", port, to_port, 8 + len(payload))
-    checksum = packet_checksum(source.packed, destination.packed, _UDP, header + b"\0\0" + payload)
-    checksum = checksum or 0xFFFF  # 0 says that there is none.
-    return header + checksum.to_bytes(2) + payload
-
-
-def packet(source: Address, destination: Address, content: bytes) -> bytes:
-    """`content`, a UDP datagram, behind an IP header."""
-    ends = source.packed + destination.packed
-    if source.version == 6:
-        return struct.pack("!IHBB", 6 << 28 | _CLASS << 20, len(content), _UDP, _HOPS) + ends + content
-    head = struct.pack("!BBHHHBB", 0x45, _CLASS, 20 + len(content), 0, 0, _HOPS, _UDP)
-    return head + internet_checksum(head + b"\0\0" + ends).to_bytes(2) + ends + content
+def packet(source: Address, destination: Address, port: int, to_port: int, payload: bytes) -> bytes:
+    """Return `payload` behind an IP and a UDP header."""
+    datagram = struct.pack("!4H", port, to_port, 8 + len(payload), 0) + payload
+    return ip_packet(source, destination, _UDP, datagram, hops=_HOPS, tos=_CLASS)

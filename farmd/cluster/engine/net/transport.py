@@ -22,6 +22,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError, reason
+from farmd.base.net.port_owner import bind_error
 from farmd.cluster.engine.net.broadcast import BroadcastFrames, Thefts
 from farmd.cluster.engine.net.segment import SegmentFrames
 from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only, set_routine_apart
@@ -243,12 +244,7 @@ class Transport:
 
 def is_taken(addresses: Iterable[object], port: int) -> bool:
     """Whether a process has the UDP port `port` at one of `addresses`. That process may be an engine."""
-    try:
-        for address in addresses:
-            _open(str(address), port).close()
-    except KernelError as error:
-        return isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
-    return False
+    return any(bind_error(str(address), port) == errno.EADDRINUSE for address in addresses)
 
 
 def _take(own: socket.socket, limit: int, largest: int) -> list[Arrival]:

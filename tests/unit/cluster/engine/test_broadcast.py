@@ -31,9 +31,8 @@ S = 1_000_000_000
 @pytest.mark.parametrize(("source", "destination"), [("192.0.2.1", "192.0.2.2"), ("2001:db8::1", "2001:db8::2")])
 def test_packets_are_as_the_kernel_would_make_them(source: str, destination: str, size: int) -> None:
     here, there, payload = ip_address(source), ip_address(destination), bytes(range(256)) * 40
-    datagram = broadcast.udp(here, there, 4804, 4805, payload[:size])
     kind: type[Packet] = IP if here.version == 4 else IPv6
-    packet = kind(broadcast.packet(here, there, datagram))
+    packet = kind(broadcast.packet(here, there, 4804, 4805, payload[:size]))
     assert (packet.src, packet.dst, packet[UDP].sport, packet[UDP].dport) == (source, destination, 4804, 4805)
     assert bytes(packet[UDP].payload) == payload[:size]
     checksum = packet[UDP].chksum

@@ -295,7 +295,7 @@ def test_announcements_come_in_rounds_of_small_bursts_and_end(monkeypatch: pytes
         return wires[-1]
 
     monkeypatch.setattr(announcer, "mac_of", lambda name, _: MAC1 if name == "eth0" else bytes(6))
-    monkeypatch.setattr(announcer, "open_wire", open_wire)
+    monkeypatch.setattr(announcer, "PacketSocket", open_wire)
     monkeypatch.setattr(announcer, "ROUNDS_S", (0.0, 0.4))  # On a busy machine a round takes its time.
     serves = [True]
     asked = 0
@@ -325,7 +325,7 @@ def test_announcements_come_in_rounds_of_small_bursts_and_end(monkeypatch: pytes
 def test_neighbours_are_reminded_of_the_virtual_mac_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     wire = Wire()
     monkeypatch.setattr(announcer, "mac_of", lambda *_: MAC1)
-    monkeypatch.setattr(announcer, "open_wire", lambda: wire)
+    monkeypatch.setattr(announcer, "PacketSocket", lambda: wire)
     monkeypatch.setattr(announcer, "REMIND_S", 0.05)
     places = Whereabouts((IPv4Address("192.0.2.1"),), ("eth0",), MAC2)
 
