@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs a short program and reads what it writes. `farmd.host.command` does that in an event loop."""
+"""Runs a short program and reads what it writes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,13 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    import asyncio
+
+_MOST_BYTES = 64 << 20
+"""Of each stream. Far more than any answer: it only keeps a runaway program from filling farmd's memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,3 +50,39 @@ def run(
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"{argv[0]} does not answer within {timeout_s:g} s") from None
     return CommandEnd(done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace"))
+
+
+async def run_async(argv: Sequence[str], timeout_s: float | None = None) -> CommandEnd:
+    """Do as `run`, without blocking the event loop. The program does not outlive this call."""
+    import asyncio  # Too slow for the start of farmctl.
+
+    pipe = subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(*argv, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe)
+    assert process.stdout is not None
+    assert process.stderr is not None
+    try:
+        async with asyncio.timeout(timeout_s):
+            output, errors = await asyncio.gather(tail(process.stdout, _MOST_BYTES), tail(process.stderr, _MOST_BYTES))
+            await process.wait()
+    finally:
+        cut_off(process)
+        await process.wait()
+    return CommandEnd(process.returncode or 0, output.decode(errors="replace"), errors.decode(errors="replace"))
+
+
+async def tail(stream: asyncio.StreamReader, most_bytes: int) -> bytes:
+    """The end of a program's output. All of it is read, or the program would wait for room in the pipe."""
+    kept = bytearray()
+    while some := await stream.read(most_bytes):
+        kept += some
+        del kept[:-most_bytes]
+    return bytes(kept)
+
+
+def cut_off(process: asyncio.subprocess.Process) -> None:
+    """Kill a program if it still runs, and close its pipes.
+
+    What `systemd-run` has started keeps them open. `wait` would wait for that, and asyncio would close them only after
+    the end of its loop, with a traceback. It has no public way to close them.
+    """
+    process._transport.close()  # type: ignore[attr-defined]

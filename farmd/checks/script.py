@@ -10,10 +10,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from farmd.base.phrases import last_line
+from farmd.base.programs import cut_off, tail
 from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
 from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
-from farmd.host.command import cut_off, tail
 
 _MOST_BYTES = 64 * 1024
 

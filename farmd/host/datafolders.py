@@ -42,7 +42,7 @@ from farmd.base.files.walk import names_below
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
 from farmd.findings.catalogue.system import FOLDERS_NOT_EXAMINED
-from farmd.host import command, systemd
+from farmd.host import systemd
 from farmd.host.cgroups import group_of, mount, processes_in
 
 _CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/agent")
@@ -55,8 +55,8 @@ SHARED = ("/", "/etc", "/home", "/mnt", "/opt", "/root", "/srv", "/var", "/var/l
 
 async def ask(*words: str) -> Any:
     """Run this program and return its answer. Raises FarmError."""
-    argv = systemd.unconfined([sys.executable, "-P", "-m", __name__, *words], "farmd looks for data", Path("/"), ())
-    end = await command.run(argv, "Name the folders with --directory")
+    argv = [sys.executable, "-P", "-m", __name__, *words]
+    end = await systemd.run_unconfined(argv, "farmd looks for data", "Name the folders with --directory")
     if end.failure:
         raise FOLDERS_NOT_EXAMINED.error(folders=" ".join(words[1:]), cause=end.failure)
     return json.loads(end.output)
@@ -64,8 +64,8 @@ async def ask(*words: str) -> Any:
 
 async def works_elsewhere(pid: int, folder: str) -> str:
     """Where a process works if that is not in `folder`, else ""."""
-    argv = systemd.unconfined(["readlink", "-f", folder, f"/proc/{pid}/cwd"], "farmd looks for data", Path("/"), ())
-    meant, found, *_ = [*(await command.run(argv, "See `journalctl`")).output.splitlines(), "", ""]
+    end = await systemd.run_unconfined(["readlink", "-f", folder, f"/proc/{pid}/cwd"], "farmd looks for data")
+    meant, found, *_ = [*end.output.splitlines(), "", ""]
     return "" if Path(found).is_relative_to(meant) else found
 
 
@@ -152,7 +152,7 @@ def holds(folder: str, size_bytes: int) -> str:
 
 
 def origin(folders: Sequence[str]) -> tuple[int, bool]:
-    """For an earlier release: when the oldest file directly in `folders` was written; whether a program works there.
+    """For release 80bd2e1d: when the oldest file directly in `folders` was written; whether a program works there.
 
     The time is in microseconds since 1970, 0 if there is no file. Copies of the same data have the same time. For
     that, files dated to a whole second are ignored: they come from packages, and are alike on every server.

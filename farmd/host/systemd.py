@@ -14,6 +14,7 @@ from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, TimedOut, reason
+from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import (
     DROP_IN_NOT_DELETED,
     DROP_IN_UNWRITABLE,
@@ -129,6 +130,13 @@ def unconfined(
     return ["/bin/sh", "-c", _NAME_WAITER, "sh", *_transient(argv, description, options, _OPEN_STREAMS)]
 
 
+async def run_unconfined(
+    argv: list[str], description: str, next_step: str = "See `journalctl`", timeout_s: float | None = None
+) -> CommandEnd:
+    """Run a short program with all rights of root. Raises as `command.run` does."""
+    return await command.run(unconfined(argv, description, Path("/"), (), timeout_s), next_step, timeout_s)
+
+
 def detached(argv: list[str], description: str, unit: str, output: Path | None = None) -> list[str]:
     """The command line that starts `argv` as `unit` and does not wait. It writes to `output`, or else the journal."""
     redirection = "" if output is None else f"exec >{shlex.quote(str(output))} 2>&1\n"
@@ -176,9 +184,9 @@ async def show(unit: str) -> UnitState:
 
 async def starter_at_boot(unit: str) -> str:
     """What to disable, so that `unit` does not start at boot: itself, or a service that wants it; "" if nothing."""
-    wanting = (await _systemctl("show", "--property=WantedBy", "--value", "--", unit)).split()
+    wanting = (await properties(unit, "WantedBy")).split()
     for name in (unit, *(one for one in wanting if one.endswith(".service"))):
-        if (await _systemctl("show", "--property=UnitFileState", "--value", "--", name)).strip() == "enabled":
+        if await properties(name, "UnitFileState") == "enabled":
             return name.removesuffix(".service")
     return ""
 
@@ -186,7 +194,7 @@ async def starter_at_boot(unit: str) -> str:
 async def siblings_at_boot(starter: str, unit: str) -> list[str]:
     """The other instances of the template of `unit` that `starter` starts, without `.service`."""
     template, at, _ = unit.partition("@")
-    wants = (await _systemctl("show", "--property=Wants", "--value", "--", starter)).split()
+    wants = (await properties(starter, "Wants")).split()
     names = (one.removesuffix(".service") for one in wants if at and one.startswith(f"{template}@"))
     return sorted(one for one in names if one != unit.removesuffix(".service"))
 
@@ -195,7 +203,7 @@ async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
     """Have units start at boot, or not. Raises KernelError."""
     argv = ["systemctl", "enable" if is_enabled else "disable", "--", *units]
     # For a unit with an init script, systemctl itself writes into /etc.
-    end = await command.run(unconfined(argv, "farmd sets what starts at boot", Path("/"), ()), "See `journalctl`")
+    end = await run_unconfined(argv, "farmd sets what starts at boot")
     if end.failure:
         raise UNITS_NOT_ENABLED.error(program=" ".join(argv), cause=end.failure)
 
@@ -213,7 +221,7 @@ async def running(pattern: str = "*", state: str = "running") -> list[str]:
 
 async def programs(unit: str) -> list[str]:
     """The programs that a unit starts, itself or by a shell. A variable in a path may be anything. Raises FarmError."""
-    text = await _systemctl("show", "--property=ExecStart", "--value", "--", unit)
+    text = await properties(unit, "ExecStart")
     return await asyncio.to_thread(_programs, text)
 
 

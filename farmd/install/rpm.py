@@ -11,12 +11,13 @@ import gzip
 import hashlib
 import stat
 import struct
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from pathlib import Path
+
+from farmd.base import programs
 
 _LEAD = struct.pack(">4sBBHH66sHH16x", b"\xed\xab\xee\xdb", 3, 0, 0, 1, b"farmd", 1, 5)
 _MAGIC = b"\x8e\xad\xe8\x01\0\0\0\0"
@@ -134,8 +135,8 @@ def _padded(data: bytes, multiple: int) -> bytes:
 
 
 if __name__ == "__main__":
-    region = subprocess.check_output(["rpm", "--query", "--queryformat=%{HEADERIMMUTABLE}", "farmd"], text=True)
     try:
+        region = programs.run(["rpm", "--query", "--queryformat=%{HEADERIMMUTABLE}", "farmd"]).checked()
         Path(sys.argv[1]).write_bytes(pack(Header(_MAGIC + bytes.fromhex(region)), Path("/")))
     except (ValueError, OSError) as error:
         sys.exit(str(error))

@@ -18,6 +18,7 @@ from importlib import metadata
 from pathlib import Path
 
 from farmd import __version__
+from farmd.base import programs
 from farmd.base.errors import writing
 from farmd.base.manual import manual
 from farmd.base.packages import install_advice
@@ -122,9 +123,9 @@ def _interpreter() -> Path:
 
 def _check_system_libraries() -> None:
     """A wheel cannot ask for them, as a package does."""
-    done = subprocess.run([sys.executable, "-P", "-c", _COMPILED], capture_output=True, text=True, check=False)
-    if done.returncode:
-        cause = done.stderr.strip().rpartition("\n")[2]
+    done = programs.run([sys.executable, "-P", "-c", _COMPILED])
+    if done.status:
+        cause = done.errors.strip().rpartition("\n")[2]
         raise LIBRARIES_MISSING.error(cause=cause, advice=install_advice("libbpf and xxHash"))
 
 

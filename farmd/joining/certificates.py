@@ -32,7 +32,7 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
     The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
     successor from a stranger.
 
-    A successor has two certificates, with one name and one key. The first lists the succession, where the first release
+    A successor has two certificates, with one name and one key. The first lists the succession, where release 80bd2e1d
     looks for it. Go cannot parse an OID with so large a number, so that certificate has the older label "X509
     CERTIFICATE", which OpenSSL reads and Go skips. The second is a plain one.
     """
@@ -131,7 +131,7 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
         known = x509.load_pem_x509_certificate(certificate_pem.encode())
         known.verify_directly_issued_by(x509.load_pem_x509_certificate(authority_pem.encode()))
         names = known.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        known.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # The first release's have none.
+        known.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # Those of release 80bd2e1d have none.
         addresses = names.get_values_for_type(x509.IPAddress)
         return addresses == [ip_address(address)] and days_left(certificate_pem) > RENEWED_DAYS
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):

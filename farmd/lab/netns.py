@@ -21,7 +21,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base import libc
+from farmd.base import libc, programs
 from farmd.findings.catalogue.lab import (
     LAB_LACKS_TOOLS,
     LAB_NEEDS_ROOT,
@@ -82,11 +82,10 @@ def enter(namespace: str, argv: Sequence[str]) -> list[str]:
 
 def tool(argv: Sequence[str], *, subject: str, text: str | None = None) -> str:
     """Run a tool with `text` as its input; its output. KernelError with the tool's own words if it fails."""
-    done = subprocess.run(argv, input=text, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        words = " ".join(done.stderr.split()) or f"exit status {done.returncode}"
-        raise LAB_TOOL_FAILED.error(subject=subject, program=" ".join(argv), cause=words)
-    return done.stdout
+    done = programs.run(argv, stdin=(text or "").encode())
+    if done.failure:
+        raise LAB_TOOL_FAILED.error(subject=subject, program=" ".join(argv), cause=done.failure)
+    return done.output
 
 
 def ip_batch(namespace: str, batch: str) -> None:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import re
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from farmd.base import programs
 from farmd.findings.catalogue.lab import LAB_DISK_NOT_BUILT
 from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS
 from farmd.lab.plan import DEFAULT_DEBIAN, SUITES
@@ -136,11 +136,11 @@ def copy(image: Path, target: Path) -> None:
 
 
 def _run(argv: list[str]) -> None:
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
+    done = programs.run(argv)
+    if done.status:
         log = Path(tempfile.gettempdir()) / "farmd-lab-disk.log"
-        log.write_text(done.stdout + done.stderr)
-        last = (done.stderr.strip().splitlines() or ["no message"])[-1]
+        log.write_text(done.output + done.errors)
+        last = (done.errors.strip().splitlines() or ["no message"])[-1]
         raise LAB_DISK_NOT_BUILT.error(program=argv[0], cause=last, log=log)
 
 

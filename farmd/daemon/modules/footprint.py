@@ -20,6 +20,7 @@ from pathlib import Path, PurePath
 from typing import NotRequired, TypedDict, cast
 
 from farmd.base.errors import FarmError
+from farmd.base.programs import cut_off
 from farmd.client import module_path
 from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import ModuleConfig
@@ -33,7 +34,7 @@ from farmd.findings.catalogue.footprint import (
     WRITES_NOT_MIRRORED,
 )
 from farmd.findings.finding import Finding, Severity
-from farmd.host import cgroups, command, datafolders, dpkg, settings_files, systemd, writes
+from farmd.host import cgroups, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile
 from farmd.modules import catalogue, memory
@@ -235,7 +236,7 @@ class WrittenFiles:
                     self._has_complained = True
                     self._emit("module.unwatched", f"is checked only for files that stay open: fanotify says: {cause}")
             finally:
-                command.cut_off(process)  # The program ends with its input.
+                cut_off(process)  # The program ends with its input.
 
 
 def _decode(text: str) -> list[WrittenFile]:

@@ -14,7 +14,6 @@ import shlex
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 
 from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
 from farmd.base.files.owners import is_lent, to_local, user_id
@@ -54,7 +53,7 @@ from farmd.findings.catalogue.modules import (
     STANDBY_USER_DIFFERS,
 )
 from farmd.findings.finding import Finding
-from farmd.host import command, datafolders, systemd
+from farmd.host import datafolders, systemd
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
 from farmd.model.unavailability import Unavailability
@@ -276,18 +275,19 @@ class PairReadiness(Controller):
         # Without `true` the journal shows a failed unit.
         script = f"timeout {_MISTAKES_S} {shlex.join(words)} || true"
         within_s = _MISTAKES_S + _ASK_S
-        argv = systemd.unconfined(["sh", "-c", script], "farmd checks a database's settings", Path("/"), (), within_s)
-        said = (await command.run(argv, "See `journalctl`", within_s)).output.strip()
+        end = await systemd.run_unconfined(
+            ["sh", "-c", script], "farmd checks a database's settings", timeout_s=within_s
+        )
+        said = end.output.strip()
         return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
 
     async def _outdated(self) -> Finding | None:
         """Find a service whose program file was replaced. Not every update restarts it."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
-            argv = systemd.unconfined(
-                ["readlink", f"/proc/{pid}/exe"], "farmd checks a service's program", Path("/"), ()
-            )
-            program = (await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() if pid else ""
+            argv = ["readlink", f"/proc/{pid}/exe"]
+            about = "farmd checks a service's program"
+            program = (await systemd.run_unconfined(argv, about)).output.strip() if pid else ""
             if program.endswith(_REPLACED):
                 return RESTART_AFTER_UPDATE(module=self._config.name, program=program.removesuffix(_REPLACED))
         return None
@@ -303,8 +303,8 @@ class PairReadiness(Controller):
         if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
             raise MIRROR_DOES_NOT_ANSWER.error(module=self._config.name)
         copy = next(iter(copies.values()))
-        argv = systemd.unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy", Path("/"), ())
-        owner = int((await command.run(argv, f"Check that `{argv[0]}` is installed")).output.strip() or 0)
+        end = await systemd.run_unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy")
+        owner = int(end.output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         pair = self._config.pair
         owner = to_local(pair.user_ids if pair else {}, user_id).get(owner, owner)

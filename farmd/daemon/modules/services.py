@@ -7,10 +7,9 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
-from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.host import command, systemd
+from farmd.host import systemd
 from farmd.modules import catalogue
 from farmd.modules.supervisor import ModuleSupervisor
 
@@ -49,9 +48,8 @@ class ApplicationCheckpoint:
         if script and systemd.present():
             script = f"({script}\n) || true"  # Otherwise the journal shows a failed unit.
             about = "farmd asks a database for a checkpoint"
-            argv = systemd.unconfined(["sh", "-c", script], about, Path("/"), (), _WITHIN_S)
             with suppress(FarmError, TimeoutError):
-                await command.run(argv, "See `journalctl`", _WITHIN_S)
+                await systemd.run_unconfined(["sh", "-c", script], about, timeout_s=_WITHIN_S)
 
     async def _write_and_report(self) -> None:
         await self.write()

@@ -8,12 +8,11 @@ import shlex
 import sys
 from collections.abc import Sequence
 from dataclasses import astuple
-from pathlib import Path
 from typing import TypedDict, cast
 
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.host import FIREWALL_FAILED
-from farmd.host import command, systemd
+from farmd.host import systemd
 from farmd.host.firewall.firewalld import Firewalld
 from farmd.host.firewall.nftables import Nftables
 from farmd.host.firewall.openings import Firewall, Opening
@@ -57,8 +56,8 @@ def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData
 async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
     """`examine`, for farmd. Raises FarmError."""
     words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(one) for one in openings]])]
-    argv = systemd.unconfined(words, "farmd looks at the firewall", Path("/"), ())
-    end = await command.run(argv, "Run `farmctl firewall --open` on that server")
+    step = "Run `farmctl firewall --open` on that server"
+    end = await systemd.run_unconfined(words, "farmd looks at the firewall", step)
     if end.failure:
         raise FIREWALL_FAILED.error(program="the firewall", why=end.failure)
     return cast(FirewallData, json.loads(end.output))

@@ -106,7 +106,7 @@ all_mounts="$covers| - fuse[.]farmd-mirror|^[^ ]+ [^ ]+ [^ ]+ [^ ]+ (/var/lib/fa
 after_removal() {
     reload_units
     rm -rf /run/farmd
-    # Databases find their files again. And the previous release has mounted those files in /var/lib/farmd, too:
+    # Databases find their files again. And release 80bd2e1d has mounted those files in /var/lib/farmd, too:
     # whoever deletes that folder would delete them.
     uncover "$all_mounts"
 }

@@ -10,6 +10,7 @@ import time
 
 import pytest
 
+from farmd.base import programs
 from farmd.host import command
 
 STOPPED_MEANWHILE = """\
@@ -39,6 +40,6 @@ def test_the_time_limit_holds_although_the_pipes_stay_open() -> None:
 
 
 def test_only_the_end_of_too_much_output_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "_MOST_BYTES", 5)
+    monkeypatch.setattr(programs, "_MOST_BYTES", 5)
     end = asyncio.run(command.run(["sh", "-c", "seq 1000; seq 2000 >&2; exit 3"], ""))
     assert end == command.CommandEnd(3, "1000\n", "2000\n")
