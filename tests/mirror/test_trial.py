@@ -29,6 +29,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc_format import opened, request_line
 from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.mirror.node import trial
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
 from farmd.mirror.node.sandbox import Sandbox
@@ -180,9 +181,7 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
         monkeypatch.setattr(trial, "backing", lambda *_: data)
         config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
         with suppress(FarmError, OSError):
-            trial._run_trial(
-                top, config, {"script": "#!/bin/sh\necho trial >file\n", "environment": {}, "within_s": 60}
-            )
+            trial._run_trial(top, config, TrialRequest("#!/bin/sh\necho trial >file\n", 60, {}))
 
         assert roots.read_text() == "untouched"
 

@@ -12,9 +12,14 @@ import pytest
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.calls import EngineCall, GetReport
 from farmd.cluster.engine.report import EngineReport
-from farmd.daemon.changes.requests import LockBody, TakeBody
+from farmd.daemon.changes.requests import LockBody, NewestAnswer, TakeBody
+from farmd.daemon.modules.requests import (
+    CommandBody,
+    DirectoriesBody,
+    OwnerNamesBody,
+)
 from farmd.mirror.connection import control
-from farmd.mirror.connection.agent_calls import MirrorAgentCall
+from farmd.mirror.connection.agent_calls import MirrorAgentCall, TrialRequest
 from farmd.mirror.node.local.worker_calls import MountingCall, ReceivingCall, WorkerEvent
 from farmd.mirror.node.peer_messages import AgentMessage, AnnouncedConnection
 from farmd.mirror.protocol.messages import CoreMessage
@@ -75,3 +80,9 @@ def test_each_protocol_keeps_its_byte_order():
 def test_a_daemon_sends_no_needless_field_that_an_older_peer_would_refuse():
     assert json.dumps(to_json(LockBody("r", [1], ends=False))) == '{"revision": "r", "based_on": [1], "ends": false}'
     assert to_json(TakeBody("r")) == {"revision": "r"}
+
+
+def test_bodies_without_a_name_are_written_as_they_were_released():
+    kinds = (CommandBody, DirectoriesBody, OwnerNamesBody, NewestAnswer, TrialRequest)
+    for kind, line in zip(kinds, (GOLDEN / "bodies.jsonl").read_text().splitlines(), strict=True):
+        assert json.dumps(to_json(from_json(kind, json.loads(line)))) == line

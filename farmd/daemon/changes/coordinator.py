@@ -23,7 +23,7 @@ from typing import NamedTuple
 from farmd.base.clock import boot_ns, utc_text
 from farmd.base.errors import FarmError, writing
 from farmd.base.files.durable import replace_file
-from farmd.base.net.codec import to_json
+from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
@@ -32,7 +32,7 @@ from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_m
 from farmd.daemon.changes.files import install, parse_here
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
 from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
-from farmd.daemon.changes.requests import NewestBody
+from farmd.daemon.changes.requests import NewestAnswer, NewestBody
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.store_check import try_store
@@ -303,7 +303,7 @@ class ChangeCoordinator:
         with suppress(FarmError, LookupError, TypeError, ValueError):  # The peer is away or has another version.
             newest = await asyncio.to_thread(self.newest)
             try:
-                answer = await self.ask(member, NEWEST, to_json(NewestBody(list(newest.rank))))
+                answer = from_json(NewestAnswer, await self.ask(member, NEWEST, to_json(NewestBody(list(newest.rank)))))
             except FarmError as error:
                 self.behind.pop(member, None)
                 if isinstance(error.__cause__, ssl.SSLCertVerificationError):
@@ -318,10 +318,10 @@ class ChangeCoordinator:
             self._strange_ns = 0
             del self.misnamed[member.name]
             self.behind.pop(member, None)
-            if why := answer.get("why_unfit"):
-                self.behind[member] = str(why)
-            if answer["revision"]:
-                await self._take_theirs(member, Revision.unpack(answer["revision"]))
+            if answer.why_unfit:
+                self.behind[member] = answer.why_unfit
+            if answer.revision:
+                await self._take_theirs(member, Revision.unpack(answer.revision))
 
     async def _take_theirs(self, member: Member, new: Revision) -> None:
         try:

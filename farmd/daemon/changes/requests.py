@@ -89,7 +89,7 @@ class LockBody(_WithFiles):
     new_mirrors: Annotated[str, SPARSE] = ""
     """The modules that get a new mirror on this server, one a line."""
     has_new_timing: Annotated[bool, SPARSE] = False
-    """Releases before 0.4.0 could not read the revision's timing. They refuse this field, which tells them apart."""
+    """Release 80bd2e1d could not read the revision's timing. It refuses this field, which tells it apart."""
 
 
 @dataclass(frozen=True)
@@ -105,3 +105,11 @@ class NewestBody:
     """`place`: the rank of the asking server's newest revision."""
 
     place: list[Any]
+
+
+@dataclass(frozen=True)
+class NewestAnswer:
+    """The packed newest `revision`, if the asking server has an older one; and why this one cannot take a newer one."""
+
+    revision: str
+    why_unfit: str = ""

@@ -12,6 +12,7 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError
+from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import read_voter_set
@@ -28,6 +29,7 @@ from farmd.daemon.changes.requests import (
     ChangeBody,
     DifferenceBody,
     LockBody,
+    NewestAnswer,
     NewestBody,
     PackageBody,
     TakeBody,
@@ -383,7 +385,7 @@ class ConfigurationRoutes(Controller):
         """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
         newest = await asyncio.to_thread(self._coordinator.newest)
         packed = newest.pack() if newest.rank > _rank(body.place) else ""
-        return {"revision": packed, "why_unfit": await asyncio.to_thread(self._why_unfit)}
+        return dict(to_json(NewestAnswer(packed, await asyncio.to_thread(self._why_unfit))))
 
 
 def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:

@@ -58,9 +58,11 @@ from farmd.findings.finding import Finding, Severity, reworded
 from farmd.findings.legacy import agents_advice, has_own_failure, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.agent_calls import (
+    NO_OPTIONS,
     GetAgentStatus,
     IsReplaced,
     RunVerb,
+    VerbOptions,
 )
 from farmd.mirror.datapath.copy_state import check_removal
 from farmd.mirror.datapath.covers import refuse_if_cover_moved
@@ -242,7 +244,7 @@ class Mirrors(Controller):
 
     async def restart(self, name: str) -> None:
         """Give a secondary a new agent. Raises FarmError."""
-        await self.stop(name, {})
+        await self.stop(name)
         await self._start(name)
 
     async def update(self, config: MirrorConfig) -> None:
@@ -267,7 +269,7 @@ class Mirrors(Controller):
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
         if (await self.status(name))["role"] != "stopped":
-            await self.stop(name, {"for_removal": True})
+            await self.stop(name, VerbOptions(for_removal=True))
         return not (await self._remove(name, force=True))["keeps_image"]
 
     # ---- the API ----
@@ -305,8 +307,7 @@ class Mirrors(Controller):
 
     async def _post_command(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
-        given = asdict(await read_body(request, _BODIES.get(verb, NoBody)))
-        body = {key: value for key, value in given.items() if value is not None}
+        body = VerbOptions(**asdict(await read_body(request, _BODIES.get(verb, NoBody))))
         if verb == "start":
             return await self._start(name)
         if verb == "stop":
@@ -318,7 +319,7 @@ class Mirrors(Controller):
                 raise MIRROR_HAS_MODULE.error(mirror=name)
             await self.started(name)
         if verb == "remove":
-            return await self._remove(name, force=bool(body.get("force")))
+            return await self._remove(name, force=bool(body.force))
         return await self.command(name, verb, body)
 
     async def _start(self, name: str) -> Mapping[str, Any]:
@@ -342,10 +343,10 @@ class Mirrors(Controller):
             await asyncio.sleep(_POLL_S)
         raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self._slack)
 
-    async def stop(self, name: str, body: Message) -> Mapping[str, Any]:
+    async def stop(self, name: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
         if (first := FirstAgent(self.folder(name))).runs():
-            return await asyncio.to_thread(first.stop, force=bool(body.get("force")))
+            return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
@@ -399,7 +400,7 @@ class Mirrors(Controller):
         self._emit("mirror.removed", text, {"mirror": name})
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
-    async def command(self, name: str, verb: str, body: Message) -> Mapping[str, Any]:
+    async def command(self, name: str, verb: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
         """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
         try:
             answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)

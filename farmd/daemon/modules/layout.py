@@ -38,6 +38,7 @@ from farmd.findings.catalogue.mirror_changes import (
     STANDBY_KEEPS_LAYOUT,
 )
 from farmd.findings.finding import Finding
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.agent_status import AgentStatus
 from farmd.model.mirror_change import MirrorChangeData
 from farmd.modules.outside import EmitWithCause
@@ -136,8 +137,8 @@ class MirrorChange:
         self._is_grown, self._growth_failure, self._next_try_s = False, "", 0.0
         if self._in_force != self._layout:
             try:
-                await self._mirrors.command(self._name, "check-change", {})
-            except BadRequest:
+                await self._mirrors.command(self._name, "check-change")
+            except BadRequest:  # The agent is of release 80bd2e1d.
                 raise CHANGE_NEEDS_NEW_AGENT.error(module=self._name) from None
             self._failure, self._is_commanded = "", True
         self._wake()
@@ -190,7 +191,7 @@ class MirrorChange:
             new = with_layout(load(folder), await with_real_paths(self._wanted))
             (folder / NEXT_REFUSED).unlink(missing_ok=True)
             # The application has ended: another process with open files there must not keep the module from serving.
-            how = {"alone": True, "force": True, "lossless": True} if as_primary else {"for_removal": True}
+            how = VerbOptions(alone=True, force=True, lossless=True) if as_primary else VerbOptions(for_removal=True)
             is_alone = (await self._mirrors.stop(self._name, how)).get("alone")
             if as_primary and not is_alone:
                 raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
@@ -201,7 +202,7 @@ class MirrorChange:
             self._failure = reason_and_file(error)
         if as_primary:
             with suppress(FarmError):  # The takeover machine does the same, but first waits for the other node.
-                await self._mirrors.command(self._name, "promote", {"by_itself": True})
+                await self._mirrors.command(self._name, "promote", VerbOptions(by_itself=True))
         if not self._failure:
             self._in_force = self._layout
             self._emit("module.mirror_changed", f"mirrors {listed([*map(str, self._wanted.paths)])} from now on")
@@ -216,8 +217,8 @@ class MirrorChange:
     async def _grow(self, had_bytes: int) -> None:
         size_bytes = self._wanted.image_bytes
         try:
-            await self._mirrors.command(self._name, "grow", {"image_bytes": size_bytes})
-        except BadRequest:  # The agent is of the previous release.
+            await self._mirrors.command(self._name, "grow", VerbOptions(image_bytes=size_bytes))
+        except BadRequest:  # The agent is of release 80bd2e1d.
             self._growth_failure = str(CHANGE_NEEDS_NEW_AGENT(module=self._name)) if had_bytes < size_bytes else ""
         except FarmError as error:
             # A promotion that has not mounted the image yet is no failure: the next step tries again.

@@ -10,7 +10,11 @@ from dataclasses import dataclass, field
 
 from farmd.base.errors import FarmError
 from farmd.base.files.owners import group_id, user_id
+from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
+from farmd.daemon.modules.requests import (
+    OwnerNamesBody,
+)
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host import datafolders, systemd
 from farmd.model.mirror_change import OwnerIdsData
@@ -50,9 +54,9 @@ async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str
     if not (users or groups):
         return OwnerIds()
     try:
-        body = {"users": "\n".join(users), "groups": "\n".join(groups)}
+        body = to_json(OwnerNamesBody("\n".join(users), "\n".join(groups)))
         there = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
-    except FarmError:  # It is away, or of the previous release. As standby it reports a number that differs.
+    except FarmError:  # It is away, or of release 80bd2e1d. As standby it reports a number that differs.
         return OwnerIds(is_known=False)
     return compared((users, groups), (there["users"], there["groups"]), standby)
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
+from farmd.base.net.codec import to_json
 from farmd.base.phrases import counted, listed
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
@@ -32,6 +33,9 @@ from farmd.daemon.modules.replica import (
     refusal_seen,
     seen_of,
     without_register,
+)
+from farmd.daemon.modules.requests import (
+    CommandBody,
 )
 from farmd.daemon.modules.services import ApplicationCheckpoint, StraySweep
 from farmd.daemon.modules.updating import ApplicationUpdate
@@ -59,6 +63,7 @@ from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
 from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
+from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
 from farmd.mirror.datapath.covers import backing
 from farmd.model.agent_status import AgentStatus
 from farmd.model.events import EventType, ModuleEventType
@@ -96,6 +101,11 @@ _UPDATED = WaitReason("its package is being updated")
 _STARTS = WaitReason("its mirror is still starting")
 _FAILS = "its mirror does not start"
 """Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
+_OPTIONS = {
+    MirrorVerb.PROMOTE: VerbOptions(by_itself=True),
+    # The application has ended: another process with open files there must not keep the module from serving.
+    **dict.fromkeys((MirrorVerb.SWAP, MirrorVerb.DEMOTE), VerbOptions(force=True, lossless=True)),
+}
 
 
 class PrimaryStandby(Controller, Placement):
@@ -336,7 +346,7 @@ class PrimaryStandby(Controller, Placement):
             status = await self._mirrors.started(self._mirror.name)
             if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
                 accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
-            body = {"accept": accept, "force": force} if accept else {}
+            body = VerbOptions(accept, force=force) if accept else NO_OPTIONS
             await self._mirrors.command(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
             raise MIRROR_UNREACHABLE.error(module=self._supervisor.config.name, cause=error.cause) from error
@@ -361,7 +371,7 @@ class PrimaryStandby(Controller, Placement):
                     await self._direct(verb)
                 case AskForHandover(if_idle=True):
                     with suppress(FarmError):
-                        await self._mirrors.command(self._mirror.name, "ask-if-idle", {})
+                        await self._mirrors.command(self._mirror.name, "ask-if-idle")
                 case AskForHandover():
                     await self._ask_for_handover()
         return any(isinstance(command, DirectMirror) for command in commands)
@@ -393,24 +403,20 @@ class PrimaryStandby(Controller, Placement):
         self._unanswered_requests += 1
         try:
             path, cause = f"{module_path(self._supervisor.config.name)}/swap", f"{self._peer.name} was not in the farm"
-            await self._nodes.call(self._peer.name, "POST", path, {"cause": cause}, within_s=_ASK_S)
+            await self._nodes.call(self._peer.name, "POST", path, to_json(CommandBody(cause)), within_s=_ASK_S)
             self._unanswered_requests = 0
         except Refused:
             self._unanswered_requests = 0  # farmd runs there; the machine will ask again.
         except FarmError:
             if self._unanswered_requests > 1:
                 with suppress(FarmError):
-                    await self._mirrors.command(self._mirror.name, "ask", {})
+                    await self._mirrors.command(self._mirror.name, "ask")
 
     async def _direct(self, verb: MirrorVerb) -> None:
         refusal = None
         data: dict[str, object] = {"verb": verb.name.lower()}
         try:
-            # The application has ended: another process with open files there must not keep the module from serving.
-            body = {"force": True, "lossless": True} if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE) else {}
-            if verb is MirrorVerb.PROMOTE:
-                body = {"by_itself": True}
-            await self._mirrors.command(self._mirror.name, verb, body)
+            await self._mirrors.command(self._mirror.name, verb, _OPTIONS.get(verb, NO_OPTIONS))
         except FarmError as error:
             refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
             if refusal.why == error.cause:  # Otherwise farmd knows better than the mirror.
@@ -490,7 +496,7 @@ class PrimaryStandby(Controller, Placement):
         with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.poll(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._supervisor.machine.runs:
-                await self._mirrors.command(self._mirror.name, "application-ended", {})
+                await self._mirrors.command(self._mirror.name, "application-ended")
         if not (is_new := status.get("generation", BLANK) == BLANK):
             with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
                 self._supervisor.first_mark.unlink(missing_ok=True)

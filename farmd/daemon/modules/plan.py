@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound
+from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.edit import Set, edit
@@ -26,6 +27,9 @@ from farmd.config.module.values import MIRROR_PORT
 from farmd.config.shared_paths import overlap
 from farmd.config.toml_text import tables
 from farmd.daemon.modules.owners import owner_ids
+from farmd.daemon.modules.requests import (
+    DirectoriesBody,
+)
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
@@ -175,9 +179,10 @@ async def examine_other(
     mirror that `is_new`: else this server is the primary.
     """
     doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"
+    body = to_json(DirectoriesBody("\n".join(directories)))
     try:
         answer, found = await asyncio.gather(
-            nodes.call(other, "POST", "/v1/directories", {"directories": "\n".join(directories)}, within_s=_WEIGH_S),
+            nodes.call(other, "POST", "/v1/directories", body, within_s=_WEIGH_S),
             weigh(directories, farm_toml),
         )
     except FarmError as error:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from farmd.base.errors import BadRequest, DaemonUnreachable, FarmError, NotFound
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound
 from farmd.base.files.owners import is_lent, to_local, user_id
 from farmd.base.net.tcp_probe import refusal
 from farmd.client import module_path
@@ -208,8 +208,7 @@ class PairReadiness(Controller):
         if self._mistake:
             text, remedy = f"it {SETTINGS_INVALID.text}", f"The module stays here. {SETTINGS_INVALID.remedy}"
             raise self._mistake.variant(about="module {module}", text=text, remedy=remedy).as_error()
-        with suppress(BadRequest):  # An agent of an earlier release does not know this command.
-            await self._mirrors.command(name, "check-swap", {})
+        await self._mirrors.command(name, "check-swap")
         try:
             said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
         except FarmError:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from dataclasses import dataclass
 from ipaddress import ip_address
 
 from starlette.requests import Request
@@ -13,6 +12,15 @@ from starlette.requests import Request
 from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ids_here
+from farmd.daemon.modules.requests import (
+    ChangePlanBody,
+    CommandBody,
+    DirectoriesBody,
+    MessageBody,
+    OwnerNamesBody,
+    PlanBody,
+    ResourceBody,
+)
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
@@ -32,70 +40,6 @@ from farmd.model.resources import ResourceState
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _SEVERITIES = ("info", "warning", "error")
-
-
-@dataclass(frozen=True, slots=True)
-class CommandBody:
-    """A stop or restart with a `cause` counts as a failure. `accept` names a loss."""
-
-    cause: str = ""
-    accept: str = ""
-    force: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class ResourceBody:
-    """A script sets the state of a resource."""
-
-    resource: str = ""
-    state: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class MessageBody:
-    """A script records an event."""
-
-    severity: str = "info"
-    text: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class PlanBody:
-    """A person's choices for a new module. An empty field means: use what is found on this server."""
-
-    vip: str = ""
-    service: str = ""
-    ports: str = ""
-    with_: str = ""
-    directories: str = ""
-    image: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class DirectoriesBody:
-    """One directory on each line."""
-
-    directories: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class ChangePlanBody:
-    """A change of a module's mirror. The first four have one directory or pattern on each line."""
-
-    add: str = ""
-    drop: str = ""
-    exclude: str = ""
-    include: str = ""
-    image: str = ""
-    with_: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class OwnerNamesBody:
-    """One name on each line."""
-
-    users: str = ""
-    groups: str = ""
 
 
 def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:

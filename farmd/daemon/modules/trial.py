@@ -11,17 +11,20 @@ import asyncio
 import json
 import math
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
 from farmd.base.clock import seconds_until, utc_of_s, utc_text
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import to_json
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.host.launch import LastingProcess, Launcher
+from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.model.answers import TrialData
 from farmd.model.events import ModuleEventType
 from farmd.modules import catalogue
@@ -72,14 +75,10 @@ class StandbyTrial(Controller):
         script = own.read_text() if self._supervisor.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
         if not script:
             raise NO_STANDBY_TEST.error(module=config.name, script=own)
-        wanted = {
-            "script": script,
-            "within_s": config.guard.script_s,
-            "environment": self._supervisor.scripts.environment,
-        }
+        wanted = TrialRequest(script, config.guard.script_s, self._supervisor.scripts.environment)
         if config.pair is not None:
-            wanted |= {"user_ids": config.pair.user_ids, "group_ids": config.pair.group_ids}
-        replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, wanted))
+            wanted = replace(wanted, user_ids=config.pair.user_ids, group_ids=config.pair.group_ids)
+        replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, to_json(wanted)))
         self._running = True
         self.wake()
 

@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated
 
+from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message
 
@@ -16,6 +19,39 @@ class StreamWrites:
     pieces: list[int]
     turn: int
     """Rises when a resync, a repair or a new stream begins. The replica may then have changes that no piece names."""
+
+
+@dataclass(frozen=True, slots=True)
+class VerbOptions:
+    """The options of `RunVerb`. Only those that are given are sent."""
+
+    accept: Annotated[str | None, SPARSE] = None
+    alone: Annotated[bool, SPARSE] = False
+    """Stop only when the register says that the peer is stale."""
+    force: Annotated[bool | None, SPARSE] = None
+    """Go on although programs use the files and, unless `lossless`, although the disk hangs."""
+    lossless: Annotated[bool, SPARSE] = False
+    by_itself: Annotated[bool, SPARSE] = False
+    """farmd asks for a module. The request never expires: a late failover still helps."""
+    for_removal: Annotated[bool, SPARSE] = False
+    give_up: Annotated[bool | None, SPARSE] = None
+    rate_bytes_s: Annotated[int | None, SPARSE] = None
+    repair: Annotated[bool | None, SPARSE] = None
+    image_bytes: Annotated[int | None, SPARSE] = None
+
+
+NO_OPTIONS = VerbOptions()
+
+
+@dataclass(frozen=True, slots=True)
+class TrialRequest:
+    """What the daemon leaves in `TRIAL_WANTED` for the test start."""
+
+    script: str
+    within_s: float
+    environment: dict[str, str]
+    user_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
+    group_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
 
 
 class MirrorAgentCall(DeclaredCall[Reply]):
@@ -33,10 +69,10 @@ class IsReplaced(MirrorAgentCall[bool], name="is-replaced", reply_key="data"):
 
 
 class RunVerb(MirrorAgentCall[Message], name="order", reply_key="data"):
-    """Carry out a command of `farmctl mirror`, or of a module. `body` and the answer are those of the API."""
+    """Carry out a command of `farmctl mirror`, or of a module. The answer is that of the API."""
 
     verb: str
-    body: Message
+    body: VerbOptions
 
 
 class PauseReplica(MirrorAgentCall[None], name="pause"):

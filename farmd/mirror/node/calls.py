@@ -34,6 +34,7 @@ from farmd.mirror.connection.agent_calls import (
     PauseReplica,
     RunVerb,
     TakeWrites,
+    VerbOptions,
 )
 from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.packing import pack
@@ -85,8 +86,7 @@ class AgentCalls:
             case IsReplaced():
                 return call.reply(await (self._has_peer_claimed() if call.by_register else self._is_replaced()))
             case RunVerb(verb, body):
-                # `by_itself`: farmd gave the request for a module. It never expires: a late failover still helps.
-                until_s = math.inf if body.get("by_itself") else time.monotonic() + REQUEST_S
+                until_s = math.inf if body.by_itself else time.monotonic() + REQUEST_S
                 return call.reply(await self._carry_out(verb, body, until_s))
             case PauseReplica():
                 await self._agent.secondary.pause(call.ms)
@@ -128,18 +128,18 @@ class AgentCalls:
         """
         with contextlib.suppress(FarmError):  # If the swap is refused, the peer asks again.
             # `force` waits only briefly for programs. With `lossless` the swap is still refused while the disk hangs.
-            await self._carry_out("swap", {"force": force, "lossless": True})
+            await self._carry_out("swap", VerbOptions(force=force, lossless=True))
 
-    async def _carry_out(self, verb: str, body: Message, until_s: float = math.inf) -> Message:
+    async def _carry_out(self, verb: str, body: VerbOptions, until_s: float = math.inf) -> Message:
         if verb in ("swap", "verify", "diff"):
             await self._agent.primary.refuse_if_moved()  # The agent's own check runs only once a second.
         if verb in ("verify", "diff"):
-            agent, repair = self._agent, bool(body.get("repair"))
+            agent, repair = self._agent, bool(body.repair)
             connected = agent.peer.control is not None
             job = await agent.comparisons.begin(PassMode[verb.upper()], REQUEST_S, connected=connected, repair=repair)
             return {"text": f"{verb} has begun", "job": job.number}
-        if verb == "resync" and "rate_bytes_s" in body:
-            return await self._limit(body["rate_bytes_s"])
+        if verb == "resync" and body.rate_bytes_s is not None:
+            return await self._limit(body.rate_bytes_s)
         if verb == "peer-gone":
             self._agent.peer.say(TakesOver().encode())
             self._agent.peer.drop("the farm no longer hears the peer's server")
@@ -157,31 +157,31 @@ class AgentCalls:
             return {"text": _DONE[verb]}
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
-    async def _change(self, verb: str, body: Message) -> Message | None:
+    async def _change(self, verb: str, body: VerbOptions) -> Message | None:
         """Carry out a step of `farmctl module change`; None if the request is no such step."""
         if verb == "check-change":
             await changing.refuse_without_arbiter(self._agent)
-        elif verb == "grow" and "image_bytes" in body:
-            await changing.grow_image(self._agent, int(body["image_bytes"]))
-        elif verb == "stop" and body.get("alone"):
+        elif verb == "grow" and body.image_bytes is not None:
+            await changing.grow_image(self._agent, body.image_bytes)
+        elif verb == "stop" and body.alone:
             async with changing.without_peer(self._agent):
                 return {**await self._give_to_core(verb, body, math.inf), "alone": True}
         else:
             return None
         return {"text": "done"}
 
-    async def _give_to_core(self, verb: str, body: Message, until_s: float) -> Message:
+    async def _give_to_core(self, verb: str, body: VerbOptions, until_s: float) -> Message:
         """Check the request, and have the core carry it out. After `until_s` its caller is gone: raise TimedOut."""
         agent, request = self._agent, self._request_for(verb, body)
         if isinstance(request, Demote | Stop):
             await self._refuse_if_nobody_would_serve(verb, body)
             if agent.hanging_disk and agent.primary.data_path_pid and not request.force:
                 raise WAITS_FOR_DISK.error(verb=verb, cause=agent.hanging_disk)
-            if not body.get("force"):
+            if not body.force:
                 await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
-            agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.get("force") else IDLE_WAIT_S
+            agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.force else IDLE_WAIT_S
         if isinstance(request, Promote):
-            request = await self._prepared(request, force=bool(body.get("force")))
+            request = await self._prepared(request, force=bool(body.force))
             # farmd tries a module's refused promotion again and again. A person's request must not fail for that.
             for _ in range(round(_CLAIM_S / _POLL_S) if request.by_person else 0):
                 if agent.core.phase is not MirrorPhase.CLAIMING:
@@ -232,13 +232,13 @@ class AgentCalls:
             return ""
         return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was", word)
 
-    async def _refuse_if_nobody_would_serve(self, verb: str, body: Message) -> None:
+    async def _refuse_if_nobody_would_serve(self, verb: str, body: VerbOptions) -> None:
         """Raise Refused if nobody would be primary after the request, because the peer's claim would fail.
 
         Only `swap` on a primary and `stop` on a secondary are checked. A `stop` passes if it has `force` or
         `for_removal`. farmd sets `for_removal` when it removes a module. A `swap` passes while this disk hangs.
         """
-        agent, is_overruled = self._agent, body.get("force") or body.get("for_removal")
+        agent, is_overruled = self._agent, body.force or body.for_removal
         # Check during a resync, too: the resync may end before the core gets the request.
         if verb == "swap" and agent.core.phase is MirrorPhase.PRIMARY and not agent.hanging_disk:
             await agent.failover.refuse_swap()
@@ -324,22 +324,19 @@ class AgentCalls:
         limit = f"sends at most {rate_bytes_s / 1e6:,.1f} MB/s" if rate_bytes_s else "has no limit"
         return {"text": f"from now on a resync from this node {limit}"}
 
-    def _request_for(self, verb: str, body: dict[str, Any]) -> MirrorRequest:
+    def _request_for(self, verb: str, body: VerbOptions) -> MirrorRequest:
         match verb:
             case "promote":
-                word = str(body.get("accept", "nothing")).upper()
+                word = ("nothing" if body.accept is None else body.accept).upper()
                 if word not in Accept.__members__:
                     known = ", ".join(each.word for each in Accept)
                     raise NOT_A_LOSS.error(word=repr(word.lower()), known=known)
-                return Promote(Accept[word], by_person=not body.get("by_itself"))
+                return Promote(Accept[word], by_person=not body.by_itself)
             case "demote" | "swap" | "stop":
-                # `force` means two things: go on although programs use the files, and go on although the disk hangs.
-                # With `lossless` it means only the first. `_hand_over` sets `lossless`, and so does farmd when it
-                # asks for a swap or demote for a module.
-                force = bool(body.get("force")) and not body.get("lossless")
+                force = bool(body.force) and not body.lossless
                 return Stop(force) if verb == "stop" else Demote(verb == "swap", force)
             case "resync":
-                return GiveUp() if body.get("give_up") else ResyncRequest()
+                return GiveUp() if body.give_up else ResyncRequest()
         raise NO_SUCH_MIRROR_COMMAND.error(verb=verb, known=_DONE)
 
     def _refuse_if_in_use(self, verb: str, until_s: float) -> None:

@@ -30,6 +30,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import private_folder
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
@@ -43,6 +44,7 @@ from farmd.findings.catalogue.agent import (
 from farmd.mirror.connection.agent_calls import (
     PauseReplica,
     TakeWrites,
+    TrialRequest,
 )
 from farmd.mirror.datapath.copy_state import beside
 from farmd.mirror.datapath.covers import backing
@@ -84,7 +86,7 @@ def main() -> None:
     if wanted.exists():
         wanted.rename(running)
         try:
-            result = _run_trial(folder, config, json.loads(running.read_text()))
+            result = _run_trial(folder, config, from_json(TrialRequest, json.loads(running.read_text())))
         except FarmError as error:
             result = error
         except OSError as error:
@@ -95,7 +97,7 @@ def main() -> None:
         running.unlink()
 
 
-def _run_trial(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
+def _run_trial(folder: Path, config: MirrorConfig, wanted: TrialRequest) -> Message:
     log = folder / "trial.log"
     with ExitStack() as held:
         clones = [
@@ -108,8 +110,7 @@ def _run_trial(folder: Path, config: MirrorConfig, wanted: Message) -> Message:
         paused_ms = asyncio.run(_clone_one_moment(folder, clones))
         output = held.enter_context(log.open("wb"))
         places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
-        ids = wanted.get("user_ids", {}), wanted.get("group_ids", {})
-        sandbox = Sandbox(wanted["script"], wanted["environment"], wanted["within_s"], places, *ids)
+        sandbox = Sandbox(wanted.script, wanted.environment, wanted.within_s, places, wanted.user_ids, wanted.group_ids)
         request = request_line("run", 1, {"sandbox": asdict(sandbox)})
         ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
     words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]

@@ -30,6 +30,7 @@ from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.findings.finding import without_consequences
 from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import why_no_resync
@@ -115,7 +116,7 @@ def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None
 
         process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
         with pytest.raises(Refused, match="node3 has newer data"):
-            await mirrors.command("m", "promote", {})
+            await mirrors.command("m", "promote")
 
     asyncio.run(story())
 
@@ -228,7 +229,7 @@ def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(tmp_pat
     mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
 
     with pytest.raises(Refused) as caught:
-        asyncio.run(mirrors.command("db", "promote", {"by_itself": True}))
+        asyncio.run(mirrors.command("db", "promote", VerbOptions(by_itself=True)))
 
     fitted = "Do what `farmctl status` says on bob instead. Or run `farmctl mirror resync db` here: --accept stale"
     assert caught.value.next_step == fitted
@@ -296,7 +297,7 @@ def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkey
 
     async def stop() -> None:
         async with mirrors._process("m")._starting:
-            stopping = asyncio.create_task(mirrors.stop("m", {}))
+            stopping = asyncio.create_task(mirrors.stop("m"))
             await asyncio.sleep(0)
             command.assert_not_awaited()
         await stopping

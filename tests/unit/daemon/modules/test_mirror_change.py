@@ -18,6 +18,7 @@ from farmd.daemon.modules import boot, layout
 from farmd.daemon.modules.change_plan import changed
 from farmd.daemon.modules.owners import compared
 from farmd.host import systemd
+from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.module_options import MirrorOptions
 
 OLD = MirrorConfig("db", "0" * 32, 1, (Directory("/disk/db", own_mount=True),), "a:1", "b:1")
@@ -128,7 +129,7 @@ def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(tmp_pat
     async def scene():
         node = Node(tmp_path, "primary", has=small, wanted=large)
         await node.steps()
-        node.mirrors.command.assert_awaited_once_with("db", "grow", {"image_bytes": 40 << 20})
+        node.mirrors.command.assert_awaited_once_with("db", "grow", VerbOptions(image_bytes=40 << 20))
         node.mirrors.command.side_effect = KernelError("the image", "it cannot grow", "See")
         for node.role in ("secondary", "primary"):
             await node.steps()

@@ -13,7 +13,7 @@ from unittest.mock import ANY, AsyncMock, MagicMock
 
 import pytest
 
-from farmd.base.errors import BadRequest, FarmError, PeerError, Refused
+from farmd.base.errors import PeerError, Refused
 from farmd.cli.output import Style
 from farmd.cli.report.status import render
 from farmd.client import Answer
@@ -199,18 +199,16 @@ def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it
     assert module._shall_leave is not bool(said)
 
 
-@pytest.mark.parametrize("answer", [Refused, BadRequest])
-def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted(answer: type[FarmError]) -> None:
-    """BadRequest: the mirror's agent is of an earlier release."""
+def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted() -> None:
     mirrors, nodes = FakeAgent(), AsyncMock()
     mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
-    mirrors.command.side_effect, nodes.call.return_value.data = answer("swap", "no", ""), {"missing": ""}
+    mirrors.command.side_effect, nodes.call.return_value.data = Refused("swap", "no", ""), {"missing": ""}
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
 
-    with pytest.raises(Refused) if answer is Refused else nullcontext():
+    with pytest.raises(Refused):
         asyncio.run(module.swap())
-    assert module._shall_leave is (answer is BadRequest)
+    assert not module._shall_leave
     for fault in ("lacks_arbiter", "unwritable"):
         assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
 
@@ -476,7 +474,7 @@ def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> No
     asyncio.run(module.promote("first"))
     asyncio.run(module._promote_first(is_image=False))
 
-    assert [call.args[2]["force"] for call in mirrors.command.call_args_list] == [False, True]
+    assert [call.args[2].force for call in mirrors.command.call_args_list] == [False, True]
 
 
 def test_a_swap_to_a_server_that_is_off_says_so() -> None:

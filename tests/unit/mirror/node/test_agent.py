@@ -38,6 +38,7 @@ from farmd.findings.catalogue.agent import (
 from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG, SNAPSHOT_GONE
 from farmd.findings.catalogue.resync import SOURCE_UNREADABLE
 from farmd.mirror.activitylog import journal_file
+from farmd.mirror.connection.agent_calls import NO_OPTIONS
 from farmd.mirror.connection.control import MESSAGE_NAME, Control
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import status as nodestatus
@@ -889,7 +890,7 @@ def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come
         agent.core._state.phase = MirrorPhase.PRIMARY
         unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Fix it"))
         with patch.object(agent.failover, "refuse_swap", unfit), pytest.raises(Refused):
-            await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", {})
+            await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", NO_OPTIONS)
 
     asyncio.run(run())
 

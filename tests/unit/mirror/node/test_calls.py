@@ -7,6 +7,7 @@ import asyncio
 import math
 from unittest.mock import AsyncMock, MagicMock
 
+from farmd.mirror.connection.agent_calls import NO_OPTIONS
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase
@@ -20,7 +21,7 @@ def test_a_persons_promotion_waits_until_the_arbiter_has_answered_farmds_own() -
 
     async def promote() -> None:
         asyncio.get_running_loop().call_soon(setattr, agent.core, "phase", MirrorPhase.WAITING)
-        await AgentCalls._give_to_core(calls, "promote", {}, math.inf)
+        await AgentCalls._give_to_core(calls, "promote", NO_OPTIONS, math.inf)
 
     asyncio.run(promote())
     assert phases == [MirrorPhase.WAITING]

@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The bodies of the requests about modules, from people, scripts and other nodes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from farmd.base.net.codec import SPARSE
+
+
+@dataclass(frozen=True, slots=True)
+class CommandBody:
+    """A stop or restart with a `cause` counts as a failure. `accept` names a loss."""
+
+    cause: str = ""
+    accept: Annotated[str, SPARSE] = ""
+    force: Annotated[bool, SPARSE] = False
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceBody:
+    """A script sets the state of a resource."""
+
+    resource: str = ""
+    state: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MessageBody:
+    """A script records an event."""
+
+    severity: str = "info"
+    text: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanBody:
+    """A person's choices for a new module. An empty field means: use what is found on this server."""
+
+    vip: str = ""
+    service: str = ""
+    ports: str = ""
+    with_: str = ""
+    directories: str = ""
+    image: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoriesBody:
+    """One directory on each line."""
+
+    directories: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePlanBody:
+    """A change of a module's mirror. The first four have one directory or pattern on each line."""
+
+    add: str = ""
+    drop: str = ""
+    exclude: str = ""
+    include: str = ""
+    image: str = ""
+    with_: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerNamesBody:
+    """One name on each line."""
+
+    users: str = ""
+    groups: str = ""
