@@ -30,7 +30,7 @@ from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
-from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult, keep_running
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult, keep_running
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -258,7 +258,7 @@ class ModuleManager(Controller):
         for supervisor in self._supervisors.values():
             with suppress(OSError):
                 supervisor.scripts.trim()
-        return StepResult()
+        return StepResult(again_s=None if self._supervisors else UNTIL_WOKEN)
 
     async def _begin(self, supervisor: ModuleSupervisor) -> None:
         name = supervisor.config.name

@@ -113,7 +113,8 @@ class PrimaryStandby(Controller, Placement):
 
     name = "mirror module"
     every_s = 0.5
-    wakes_on = (EventType.VIEW_STARTED,)
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_REGAINED)
+    """A takeover needs both, and the lease may come after the view."""
     tolerates = ()  # `ModuleManager` shows every failure, and tries again.
 
     def __init__(
