@@ -3,7 +3,7 @@
 
 A reader returns a whole, checked value or raises `ConfigError`. It checks syntax, then the schema, then the meaning,
 and reports all mistakes of the first step that has any. Places are found by a second parse, only after a mistake
-(`positions`). SafeKit's files end in the same `ModuleConfig` as module.toml, so no other package knows both.
+(`toml_text`). SafeKit's files end in the same `ModuleConfig` as module.toml, so no other package knows both.
 
 Every change of a TOML text goes through `edit`.
 """

@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.base.errors import ConfigError
-from farmd.config.entries import EntryKind, TomlEntry, scan
 from farmd.config.positions import EntryPart, Path
-from farmd.config.toml_text import inline, key_text, tables
+from farmd.config.toml_text import EntryKind, TomlEntry, inline, key_text, scan, tables
 from farmd.findings.catalogue.mirror_changes import KEY_NOT_REWRITTEN
 
 _MARK = "\ufeff"

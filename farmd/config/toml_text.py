@@ -1,18 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the readers of TOML files have in common: text from a file, tables from text, and places for mistakes."""
+"""TOML for its readers and its editor: text from a file, tables from text, and where each entry stands."""
 
 from __future__ import annotations
 
 import json
 import re
 import tomllib
+from dataclasses import dataclass, replace
 from datetime import date, time
+from enum import StrEnum
 from itertools import islice
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import ConfigError, Problem
-from farmd.config.positions import Mistake, Place, Positions
+from farmd.config.positions import EntryPart, Mistake, Path, Place
 from farmd.config.text_file import decode, naming_characters, read_bytes
 
 if TYPE_CHECKING:
@@ -27,7 +29,7 @@ MAX_WORDS = 50_000
 """Keys, values and brackets. A farm.toml with 64 members and 1000 rules has about 15,000."""
 MAX_PROBLEMS = 100
 """So many mistakes of one file are reported. Each costs a search for its place, and for what was meant."""
-TOKEN = re.compile(
+_TOKEN = re.compile(
     r"""
     (?P<comment>\#[^\n]*)
     | (?P<string>
@@ -57,13 +59,37 @@ def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
 
 def config_error(found: Iterable[Mistake], text: str, path: FilePath) -> ConfigError:
     """The mistakes of a file with their places, by line."""
-    positions = _positions(text)
+    try:
+        tables(text)
+    except ConfigError:  # The file was edited meanwhile: better no place than no report.
+        offsets = {}
+    else:
+        offsets = _offsets(text)
     problems = []
     for mistake in islice(found, MAX_PROBLEMS):
-        place = positions.find(mistake.path, mistake.part) if positions else Place(0, 0)
+        # A key that is missing is reported at the table that should have it.
+        above = ((mistake.path[:depth], EntryPart.VALUE) for depth in range(len(mistake.path), -1, -1))
+        known = [offsets[one] for one in ((mistake.path, mistake.part), *above) if one in offsets]
+        place = Place.at(text, known[0]) if known else Place(0, 0)
         problem = Problem(str(path), place.line, place.column, mistake.cause, mistake.next_step)
         problems.append(naming_characters(problem, text))
     return ConfigError(tuple(sorted(problems, key=lambda problem: (problem.line, problem.column))))
+
+
+def _offsets(text: str) -> dict[tuple[Path, EntryPart], int]:
+    """Return where each key and value begins. A table without braces is where its name first stands."""
+    found: dict[tuple[Path, EntryPart], int] = {((), EntryPart.VALUE): 0}
+    for entry in scan(text):
+        path = entry.path
+        if entry.kind is not EntryKind.SECTION:
+            found[path, EntryPart.VALUE] = entry.value_start
+        keys = list(entry.keys)
+        while keys:
+            key = keys.pop() if isinstance(path[-1], str) else keys[-1]
+            for part in EntryPart:
+                found.setdefault((path, part), key.start)
+            path = path[:-1]
+    return found
 
 
 def inline(value: object) -> str:
@@ -86,7 +112,7 @@ def key_text(key: str) -> str:
 def _check_limits(text: str, path: FilePath) -> None:
     """One pass that refuses what would cost tomllib too much."""
     depth = dots = words = 0
-    for token in TOKEN.finditer(text):
+    for token in _TOKEN.finditer(text):
         kind, first = token.lastgroup, text[token.start()]
         depth = max(0, depth + (first in "[{") - (first in "]}"))
         dots = dots + (first == ".") if kind or first == "." else 0
@@ -122,9 +148,127 @@ def _syntax_problem(message: str, text: str, path: FilePath) -> Problem:
     return Problem(str(path), line, column, cause, step)
 
 
-def _positions(text: str) -> Positions | None:
-    """None if this text is beyond the position finder, which reads TOML 1.0: better no place than no report."""
-    try:
-        return Positions(text)
-    except (ImportError, ValueError):
-        return None
+class EntryKind(StrEnum):
+    """How an entry is written."""
+
+    SECTION = "section"
+    """A `[table]` or `[[table]]` up to its last value. Comments below that belong to the next one."""
+    LINE = "line"
+    ITEM = "item"
+    """A part of an array or inline table."""
+
+
+@dataclass(frozen=True, slots=True)
+class TomlEntry:
+    """One piece of the text, by offsets."""
+
+    kind: EntryKind
+    path: Path
+    holder: Path
+    """The section, inline table or array in which it stands. With a dotted key, that is not its parent."""
+    start: int
+    value_start: int
+    end: int
+    keys: tuple[slice, ...] = ()
+    """The parts of its key."""
+    comma: int | None = None
+    """The comma after an item."""
+
+
+def scan(text: str) -> list[TomlEntry]:
+    """Return the entries of `text` in their order. `tables` must have accepted it."""
+    return sorted(_Scanner(text).document(), key=lambda entry: entry.start)
+
+
+class _Scanner:
+    def __init__(self, text: str) -> None:
+        self._tokens = [token for token in _TOKEN.finditer(f"{text}\n") if token.lastgroup != "comment"]
+        self._at = 0
+        self._found: list[TomlEntry] = []
+        self._last_index: dict[Path, int] = {}
+
+    def document(self) -> list[TomlEntry]:
+        self._lines(())
+        while self._peek():
+            start = self._start()
+            path, keys = self._header()
+            header_end = self._end()
+            end = self._lines(path) or header_end
+            self._found.append(TomlEntry(EntryKind.SECTION, path, (), start, header_end, end, keys))
+        return self._found
+
+    def _header(self) -> tuple[Path, tuple[slice, ...]]:
+        self._take("[")
+        is_array = self._take("[")
+        path: Path = ()
+        names, keys = self._key()
+        for name in names:
+            path = (*path, self._last_index[path], name) if path in self._last_index else (*path, name)
+        self._take("]")
+        if not is_array:
+            return path, keys
+        self._take("]")
+        self._last_index[path] = self._last_index.get(path, -1) + 1
+        return (*path, self._last_index[path]), keys
+
+    def _lines(self, holder: Path) -> int:
+        """Read up to the next header, and return the end of the last value; 0 if there is none."""
+        end = 0
+        while self._skip_line_ends() not in ("[", ""):
+            self._found.append(self._entry(EntryKind.LINE, holder))
+            end = self._end()
+        return end
+
+    def _entry(self, kind: EntryKind, holder: Path, index: int | None = None) -> TomlEntry:
+        start = self._start()
+        steps, keys = self._key() if index is None else ((index,), ())
+        self._take("=")
+        path = (*holder, *steps)
+        value_start = self._start()
+        if self._take("["):
+            self._items(path, "]")
+        elif self._take("{"):
+            self._items(path, "}")
+        else:
+            while self._peek() not in (",", "]", "}", "\n"):  # A fraction or a date has several tokens.
+                self._at += 1
+        return TomlEntry(kind, path, holder, start, value_start, self._end(), keys)
+
+    def _items(self, holder: Path, bracket: str) -> None:
+        index = 0
+        while self._skip_line_ends() != bracket:
+            item = self._entry(EntryKind.ITEM, holder, index if bracket == "]" else None)
+            self._skip_line_ends()
+            self._found.append(replace(item, comma=self._end() - 1) if self._take(",") else item)
+            index += 1
+        self._take(bracket)
+
+    def _key(self) -> tuple[Path, tuple[slice, ...]]:
+        names: list[str] = []
+        spans = []
+        while not names or self._take("."):
+            token = self._tokens[self._at]
+            names.append(token[0] if token.lastgroup == "word" else tables(f"key = {token[0]}")["key"])
+            spans.append(slice(*token.span()))
+            self._at += 1
+        return tuple(names), tuple(spans)
+
+    def _skip_line_ends(self) -> str:
+        """Move to the next token that is no line end, and return it."""
+        while self._peek() == "\n":
+            self._at += 1
+        return self._peek()
+
+    def _take(self, token: str) -> bool:
+        is_next = self._peek() == token
+        self._at += is_next
+        return is_next
+
+    def _peek(self) -> str:
+        return self._tokens[self._at][0] if self._at < len(self._tokens) else ""
+
+    def _start(self) -> int:
+        return self._tokens[self._at].start()
+
+    def _end(self) -> int:
+        return self._tokens[self._at - 1].end()

@@ -3,9 +3,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path as FilePath
+
 import pytest
 
-from farmd.config.positions import EntryPart, Path, Place, Positions
+from farmd.config.positions import EntryPart, Mistake, Path, Place
+from farmd.config.toml_text import config_error
 
 TEXT = """\
 # a comment with [[rule]] in it
@@ -23,6 +26,11 @@ limits.high = 9
 """
 
 
+def find(text, path, part):
+    (problem,) = config_error([Mistake(path, "", "", part)], text, FilePath("farm.toml")).problems
+    return Place(problem.line, problem.column)
+
+
 @pytest.mark.parametrize(
     ("path", "part", "place"),
     [
@@ -35,7 +43,7 @@ limits.high = 9
         (("farm", "missing"), EntryPart.KEY, Place(3, 2)),
         (("rule", 0, "port"), EntryPart.VALUE, Place(7, 8)),
         (("rule", 0, "missing"), EntryPart.KEY, Place(6, 3)),
-        (("rule", 1), EntryPart.VALUE, Place(8, 5)),
+        (("rule", 1), EntryPart.VALUE, Place(8, 4)),
         (("rule", 2, "weights", "node1"), EntryPart.KEY, Place(10, 13)),
         (("rule", 2, "weights", "node1"), EntryPart.VALUE, Place(10, 21)),
         (("rule", 2, "limits", "high"), EntryPart.VALUE, Place(12, 15)),
@@ -46,17 +54,16 @@ limits.high = 9
 )
 @pytest.mark.parametrize("line_end", ["\n", "\r\n"])
 def test_places(path: Path, part: EntryPart, place: Place, line_end: str) -> None:
-    assert Positions(TEXT.replace("\n", line_end)).find(path, part) == place
+    assert find(TEXT.replace("\n", line_end), path, part) == place
 
 
 def test_an_array_of_inline_tables_needs_no_headers() -> None:
-    positions = Positions('rule = [\n  { name = "a" },\n  { nmae = "b" },\n]\n')
+    text = 'rule = [\n  { name = "a" },\n  { nmae = "b" },\n]\n'
 
-    assert positions.find(("rule", 1), EntryPart.VALUE) == Place(3, 3)
-    assert positions.find(("rule", 1, "nmae"), EntryPart.KEY) == Place(3, 5)
-    assert positions.find(("rule", 1, "name"), EntryPart.KEY) == Place(3, 3)
+    assert find(text, ("rule", 1), EntryPart.VALUE) == Place(3, 3)
+    assert find(text, ("rule", 1, "nmae"), EntryPart.KEY) == Place(3, 5)
+    assert find(text, ("rule", 1, "name"), EntryPart.KEY) == Place(3, 3)
 
 
 def test_a_text_that_is_not_toml_has_no_places() -> None:
-    with pytest.raises(ValueError, match="Expected"):
-        Positions("[farm\n")
+    assert find("[farm\n", ("farm",), EntryPart.KEY) == Place(0, 0)
