@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from ipaddress import ip_address
-from urllib.parse import urlsplit
 
 from farmd.checks.address import AddressCheck
 from farmd.checks.dns import DnsCheck
@@ -21,9 +20,8 @@ from farmd.checks.redis import RedisCheck
 from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.tcp import DatabaseProbe, TcpCheck
-from farmd.config.module.values import CheckKind, ModuleCheck, host_port
+from farmd.config.module.values import CheckKind, ModuleCheck
 
-_DNS_PORT = 53
 _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck, "redis": RedisCheck}
 
 
@@ -32,17 +30,8 @@ def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     return _MAKERS[check.kind](check, around)
 
 
-def asked_at(check: ModuleCheck) -> str:
-    """The host that `check` asks as a client does; "" if it looks at something else."""
-    if check.kind is CheckKind.TCP:
-        return host_port(check.target)[0]
-    if check.kind is CheckKind.DNS:
-        return host_port(check.target.split("@", 1)[1], _DNS_PORT)[0]
-    return (urlsplit(check.target).hostname or "") if check.kind is CheckKind.HTTP else ""
-
-
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    host, port = host_port(check.target)
+    host, port = check.endpoint()
     if not check.speaks:
         return TcpCheck(around.reached(host), port, check.timeout_s)
     return _SPEAKING[check.speaks](around.reached(host), port, from_afar=around.from_afar)
@@ -54,7 +43,7 @@ def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     name, expected = check.dns_question()
-    host, port = host_port(check.target.partition("@")[2], _DNS_PORT)
+    host, port = check.endpoint()
     return DnsCheck(name, around.reached(host), port, expected)
 
 

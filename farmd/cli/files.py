@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -41,7 +42,7 @@ def check_config(
         config = reader.load(file)
     except ConfigError as error:
         if session.json:
-            say_json(envelope("ConfigReport", {"valid": False, "problems": [_problem(p) for p in error.problems]}))
+            say_json(envelope("ConfigReport", {"valid": False, "problems": list(map(asdict, error.problems))}))
         raise
     session.emit("ConfigReport", {"valid": True, "problems": []}, f"{file}: valid. {_summary(config)}")
 
@@ -85,10 +86,6 @@ def _write_new(path: Path, data: bytes) -> None:
         with contextlib.suppress(OSError):
             path.unlink()
         raise
-
-
-def _problem(problem: Any) -> dict[str, Any]:
-    return {name: getattr(problem, name) for name in ("file", "line", "column", "cause", "next_step")}
 
 
 def _summary(config: FarmConfig) -> str:

@@ -16,7 +16,6 @@ from farmd.base.errors import DaemonUnreachable, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
 from farmd.base.phrases import paragraph
 from farmd.cli.errors import exit_code_table
-from farmd.cli.output import say
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
 from farmd.findings.catalogue.usage import NO_SUCH_TOPIC
@@ -62,10 +61,7 @@ def help(  # noqa: A001 - the command's name
         near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
         raise NO_SUCH_TOPIC.error(topic=asked, guesses=" or ".join(f"`farmctl help {one}`" for one in near))
     text = "\n\n".join(filter(None, parts))
-    if session.json:
-        session.emit("Help", {"topic": asked, "text": text}, text)
-    else:
-        say(text)
+    session.emit("Help", {"topic": asked, "text": text}, text)
 
 
 def _of_command(context: Any, words: list[str]) -> str:

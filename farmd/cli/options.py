@@ -97,7 +97,7 @@ def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> 
 
 
 def promotion(accept: str, *, force: bool) -> dict[str, Any]:
-    """The body of a command that promotes a node. It has `force` only if needed: an earlier release refuses that."""
+    """The body of a command that promotes a node."""
     return {"accept": accept, "force": True} if force else {"accept": accept}
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from farmd.base.errors import FarmError
@@ -25,6 +25,8 @@ from farmd.findings.catalogue.usage import (
 
 _SEVERITIES = {"printi": "info", "printw": "warning", "printe": "error"}
 _COMMANDS = ("start", "stop", "restart", "stopstart", "forcestop")
+_IGNORED = ("incloop", "checkloop", "resetloop", "saferpc_send")
+"""farmd itself counts the restarts that a script asks for, and gives a node clients while it is healthy."""
 _STATUS = {"STOP": 0, "WAIT": 1, "ALONE": 2, "UP": 2, "PRIM": 3, "SECOND": 4}
 """Exit status of `state -lq`."""
 _WITHOUT_VALUE = ("-n", "-l", "-v", "-lq", "-q")
@@ -69,6 +71,8 @@ def run(arguments: Sequence[str]) -> int:
         arguments = arguments[1:]  # `-r` runs one of SafeKit's inner commands.
     call = _Call(arguments)
     verb = call.words[0] if call.words else ""
+    if verb in _IGNORED:
+        return 0
     if verb in _SEVERITIES:
         text = printable(" ".join(call.words[1:]))
         _client().order_module(call.module, "say", {"severity": _SEVERITIES[verb], "text": text})
@@ -77,7 +81,7 @@ def run(arguments: Sequence[str]) -> int:
         cause = f"{call.options['-i']} ordered it" if "-i" in call.options else ""
         _client().order_module(call.module, verb, {"cause": cause})
         return 0
-    handler = _HANDLERS.get(verb)
+    handler = {"set": _set, "get": _get, "state": _state, "xpath-get": _xpath}.get(verb)
     if handler is None:
         raise NO_SUCH_SAFEKIT_COMMAND.error(verb=verb)
     return handler(call)
@@ -109,16 +113,6 @@ def _state(call: _Call) -> int:
     return 0
 
 
-def _ignore_loop_command(call: _Call) -> int:
-    """`incloop`, `checkloop` and `resetloop` do nothing: farmd counts the restarts that a script asks for with `-i`."""
-    return 0
-
-
-def _ignore_setgroups(call: _Call) -> int:
-    """`saferpc_send vipd SETGROUPS ...` does nothing. farmd gives a node clients while its application is healthy."""
-    return 0
-
-
 def _xpath(call: _Call) -> int:
     """Print each match of an XPath such as `//a/b[@name='X']/@value` in a file. Returns 1 if no element matches."""
     from xml.etree import ElementTree  # The file is `safeconf.xml`, which farmd wrote.
@@ -134,17 +128,6 @@ def _xpath(call: _Call) -> int:
             sys.stdout.write(f"{value}\n")
     return 0 if values else 1
 
-
-_HANDLERS: dict[str, Callable[[_Call], int]] = {
-    "set": _set,
-    "get": _get,
-    "state": _state,
-    "incloop": _ignore_loop_command,
-    "checkloop": _ignore_loop_command,
-    "resetloop": _ignore_loop_command,
-    "saferpc_send": _ignore_setgroups,
-    "xpath-get": _xpath,
-}
 
 if __name__ == "__main__":
     main()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, TimedOut, reason
 from farmd.base.lack import is_lack
-from farmd.base.phrases import said_of
+from farmd.base.phrases import counted, said_of
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
@@ -152,9 +152,7 @@ class ApplicationRunner:
                     with suppress(TimedOut):  # The second stop, by force, kills the service.
                         await self._stop(unit, ill=ill)
             if call.force and (left := await self._scripts.group.kill()):
-                self._emit(
-                    "module.ended", f"had to end {left} process{'' if left == 1 else 'es'} that did not stop", ""
-                )
+                self._emit("module.ended", f"had to end {counted(left, 'process', 'processes')} that did not stop", "")
             if not only:
                 failure = "; ".join(filter(None, (failure, await self._agents.stop(again=call.force))))
         return failure

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 
-from farmd.checks.kinds import asked_at, build
+from farmd.checks.kinds import build
 from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 
@@ -13,7 +13,7 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, Modul
 def clients_check(module: ModuleConfig) -> ModuleCheck | None:
     """The module's check that asks at one of its VIPs. A check that needs an answer is preferred to a bare connect."""
     vips = {str(vip) for vip in module.vips}
-    found = [check for check in module.checks if check.phase is CheckPhase.RUNNING and asked_at(check) in vips]
+    found = [check for check in module.checks if check.phase is CheckPhase.RUNNING and check.endpoint()[0] in vips]
     return min(found, key=lambda check: check.kind is CheckKind.TCP and not check.speaks, default=None)
 
 

@@ -200,11 +200,9 @@ def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str
 def settings_of(services: Sequence[str]) -> dict[str, str]:
     """A digest of each settings file that these units read when they start, and that is not replicated.
 
-    A standby of the previous release compares them with its own.
+    A standby of release 80bd2e1d compares them with its own.
     """
-    patterns = {
-        one for entry in entries() for one in entry.settings_files if any(_fits(entry, unit) for unit in services)
-    }
+    patterns = {one for unit in services for entry in entries_for(unit) for one in entry.settings_files}
     files = sorted(path for pattern in patterns for path in Path("/").glob(pattern.lstrip("/")))
     return {str(path): digest for path in files if (digest := _digest(path))}
 
@@ -384,7 +382,7 @@ def _places(paths: Sequence[str], unit: str) -> list[str]:
 def _folders(pattern: str) -> list[str]:
     """The directories that fit a pattern, even one whose dead mirror is still mounted in farmd's own namespace.
 
-    That happens over a cover of the previous release: see `farmd.mirror.datapath.covers`.
+    That happens over a cover of release 80bd2e1d: see `farmd.mirror.datapath.covers`.
     """
 
     def is_folder(path: str) -> bool:
@@ -404,15 +402,11 @@ def _filled(text: str, unit: str) -> str:
 
 
 def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
-    lines = [f"nodes = {_list(nodes)}", f"directories = {_list(directories)}"]
+    lines = [f"nodes = {json.dumps(nodes)}", f"directories = {json.dumps(directories)}"]
     lines += [] if port == MIRROR_PORT else [f"mirror_port = {port}"]
     if image:  # An image also holds the files that the entry excludes. They are there after a power cut, too.
         return [*lines, f"image = {json.dumps(image)}"]
-    return [*lines, *([f"exclude = {_list(entry.exclude)}"] if entry.exclude else [])]
-
-
-def _list(words: Sequence[str]) -> str:
-    return json.dumps(list(words))
+    return [*lines, *([f"exclude = {json.dumps(entry.exclude)}"] if entry.exclude else [])]
 
 
 def _containers(pid: int) -> Iterator[str]:

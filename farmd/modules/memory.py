@@ -18,6 +18,7 @@ from farmd.base.errors import FarmError, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.files.writer import PatientWriter
 from farmd.base.lack import may_be_gone
+from farmd.base.net.codec import from_json
 from farmd.modules.machine import RUNNING, ModuleMachine
 
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
@@ -153,26 +154,7 @@ def load(folder: Path) -> ModuleMemory:
     Raises OSError if farmd lacks descriptors or memory: a new `ModuleMemory` would overwrite what the file says.
     """
     with may_be_gone(), suppress(ValueError, KeyError, TypeError):
-        data = json.loads((folder / _FILE).read_text())
-        return ModuleMemory(
-            boot=str(data["boot"]),
-            wanted=None if data["wanted"] is None else bool(data["wanted"]),
-            settled=bool(data["settled"]),
-            rests=bool(data.get("rests", not data["wanted"])),
-            group=str(data["group"]),
-            configured=str(data["configured"]),
-            loops=tuple(float(age) for age in data["loops"]),
-            trouble=str(data.get("trouble", "")),
-            paused=bool(data.get("paused")),
-            at_boot=str(data.get("at_boot", "")),
-            services=tuple(map(str, data.get("services", ()))),
-            since=str(data.get("since", "")),
-            checks=None if data.get("checks") is None else dict(data["checks"]),
-            ran_in=str(data.get("ran_in", "")),
-            displaced_in=str(data.get("displaced_in", "")),
-            standby_in=str(data.get("standby_in", "")),
-            agents=str(data.get("agents", "")),
-        )
+        return from_json(ModuleMemory, json.loads((folder / _FILE).read_text()), is_strict=True)
     return ModuleMemory()
 
 

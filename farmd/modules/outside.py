@@ -12,9 +12,9 @@ from farmd.config.module.values import OtherModule
 
 
 class EmitAbout(Protocol):
-    """Records an event about a module: its name, a type and a text."""
+    """Records an event about a module: its name, a type, a text, and more data."""
 
-    def __call__(self, name: str, kind: str, text: str) -> None:
+    def __call__(self, name: str, kind: str, text: str, **more: object) -> None:
         """Never raises."""
 
 

@@ -21,6 +21,7 @@ from farmd.config.safekit.document import render_xml
 from farmd.config.safekit.package import is_package, load_package
 from farmd.host import processes, shell, systemd
 from farmd.host.cgroups import ControlGroup
+from farmd.model.answers import OutputData
 from farmd.modules.memory import MAKE_ROOM
 
 COMMANDS = Path(__file__).parent / "commands"
@@ -53,16 +54,6 @@ class ScriptEnd:
             return ""
         last = self.complaint or last_line_of(self.log)[:200]
         return f"{self.script} ended with status {self.status}{f': {last}' if last else ''}"
-
-
-@dataclass(frozen=True, slots=True)
-class ScriptOutput:
-    """A piece of what a run wrote. `runs` are all that are kept, oldest first; `end` is where the next piece begins."""
-
-    runs: tuple[str, ...]
-    run: str
-    text: str
-    end: int
 
 
 class ScriptRunner:
@@ -148,21 +139,21 @@ class ScriptRunner:
                 start_new_session=True,
             )
 
-    def output(self, run: str, offset: int) -> ScriptOutput:
+    def output(self, run: str, offset: int) -> OutputData:
         """What a run wrote from `offset` on. A negative offset counts from the end of the log.
 
         If `run` is unknown, the newest run is taken.
         """
         logs = {log.name: log for log in self._every_log()}
         if not logs:
-            return ScriptOutput((), "", "", 0)
+            return OutputData(runs=[], run="", text="", end=0)
         log = logs.get(run) or list(logs.values())[-1]
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
             start = max(0, size + offset) if offset < 0 else min(offset, size)
             file.seek(start)
             data = file.read(_MOST_OUTPUT_BYTES)
-        return ScriptOutput(tuple(logs), log.name, data.decode(errors="replace"), start + len(data))
+        return OutputData(runs=list(logs), run=log.name, text=data.decode(errors="replace"), end=start + len(data))
 
     def trim(self) -> None:
         """Keep the logs within bounds."""

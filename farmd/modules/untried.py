@@ -32,7 +32,7 @@ class UntriedChecks:
     def begin(self, broken: Set[str] = frozenset()) -> None:
         """Compare the module's checks with those that the last farmd knew.
 
-        `broken` checks cannot be built. They have never passed, though an earlier release ran the application without
+        `broken` checks cannot be built. They have never passed, though release 80bd2e1d ran the application without
         them: an upgrade must not stop that.
         """
         config, before = self._config, self._file.now

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from farmd.base.errors import AnswerLost, BadRequest, DaemonUnreachable, FarmError, PeerError, TimedOut
+from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.findings.catalogue.operations import (
@@ -95,8 +95,6 @@ def _has_reloaded(client: Client) -> Steps[bool]:
     """Whether no restart of farmd is left to wait for. The next farmd inherits the socket, unless that has moved."""
     try:
         return client.reloaded().data["accepted"]
-    except BadRequest:
-        return True  # An earlier release does not know the question.
     except DaemonUnreachable:
         if client.path.exists():
             raise
@@ -215,8 +213,8 @@ def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
         return "nothing that the servers share has changed, so there is nothing to confirm"
-    left_s = now.get("confirm_left_s", newest["confirm_s"])  # An older farmd does not send this key.
-    kept = now["kept_by_undo"] if "kept_by_undo" in now else kept_by_undo(difference)
+    left_s = now["confirm_left_s"]
+    kept = now["kept_by_undo"] if "kept_by_undo" in now else kept_by_undo(difference)  # Release 80bd2e1d.
     return f"in force; {_undoing(kept, max(0, math.floor(left_s or 0)))}"
 
 

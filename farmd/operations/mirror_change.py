@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
+from farmd.config.module import store
+from farmd.config.module.folder import MODULES, load_any
+from farmd.config.module.reader import MODULE_FILE
 from farmd.findings.catalogue.mirror_changes import (
     BAD_MIRROR_CHANGE,
     CHANGE_FAILED,
@@ -135,10 +138,6 @@ def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator
 
 def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
     """Give all servers this module.toml, and wait until farmd here goes by it."""
-    from farmd.config.module import store
-    from farmd.config.module.folder import MODULES, load_any
-    from farmd.config.module.reader import MODULE_FILE
-
     folder = config.absolute().parent / MODULES / name
     with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         draft = Path(shutil.copytree(folder, Path(temporary, name)))

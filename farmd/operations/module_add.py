@@ -19,6 +19,14 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import Refused
 from farmd.base.terminal import printable
+from farmd.config.module import store
+from farmd.config.module.extend import extended
+from farmd.config.module.folder import MODULES, load_any
+from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.source import is_source, name_of
+from farmd.config.module.values import MIRROR_PORT
+from farmd.config.safekit.package import is_package
+from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.findings.catalogue.usage import OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
@@ -39,7 +47,6 @@ if TYPE_CHECKING:
     from farmd.findings.finding import Finding
     from farmd.model.answers import ModuleData, PlanData
 
-_FILE = "module.toml"
 _PLAN_S = 30.0
 """The timeout for a plan. On a busy server, farmd needs long to find a service's data."""
 
@@ -60,10 +67,6 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
 
     Files replace a module of the same name. A ready module only adds to it.
     """
-    from farmd.config.module import store
-    from farmd.config.module.folder import MODULES
-    from farmd.config.module.source import is_source, name_of
-
     source, wanted, name = new.source, new.wanted, new.name or name_of(new.source)
     refuse_other_edits(cluster, config, name)
     folder = config.absolute().parent / MODULES / name
@@ -96,8 +99,6 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
 
 
 def _backup_remark(folder: Path) -> str:
-    from farmd.config.module.folder import load_any
-
     pair = load_any(folder).pair
     paths = shlex.join(pair.directories if pair else ())
     return (
@@ -112,11 +113,6 @@ def _add_ready(
     cluster: Clients, config: Path, source: Path, name: str, wanted: ReadyOptions, operator: Operator
 ) -> Steps[None]:
     """Write the ready module `source` beside `config` as `name`. The person sees only a plan that passed the checks."""
-    from farmd.config.module import store
-    from farmd.config.module.folder import MODULES
-    from farmd.config.module.values import MIRROR_PORT
-    from farmd.config.toml_text import tables
-
     try:
         plan = _plan(cluster, source.name, name, wanted)
     except Refused as error:
@@ -148,30 +144,23 @@ def _add_ready(
 @contextmanager
 def _drafted(current: Path, plan: str, source: Path) -> Iterator[Path]:
     """Yield a temporary folder with the planned module. It has all files and settings of the module in `current`."""
-    from farmd.config.module import store
-    from farmd.config.module.extend import extended
-    from farmd.config.safekit.package import is_package
-    from farmd.config.toml_text import read_text
-
     if is_package(current):
         raise MODULE_EXISTS.error(module=current.name)
     if current.is_dir():
-        text = extended(read_text(current / _FILE), plan, current / _FILE)
+        text = extended(read_text(current / MODULE_FILE), plan, current / MODULE_FILE)
         with store.copied(current, {}, lambda _: None) as draft:
-            (draft / _FILE).write_bytes(text.encode())
+            (draft / MODULE_FILE).write_bytes(text.encode())
             yield draft
     else:
         with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
-            Path(folder, _FILE).write_bytes(plan.encode())
+            Path(folder, MODULE_FILE).write_bytes(plan.encode())
             yield Path(folder)
 
 
 def _difference(current: Path, draft: Path) -> str:
     """Return what changes in module.toml, as `diff -u` shows it; "" if nothing does."""
-    from farmd.config.toml_text import read_text
-
-    old, new = (read_text(folder / _FILE).splitlines() for folder in (current, draft))
-    return "\n".join(difflib.unified_diff(old, new, f"{_FILE} (old)", f"{_FILE} (new)", lineterm=""))
+    old, new = (read_text(folder / MODULE_FILE).splitlines() for folder in (current, draft))
+    return "\n".join(difflib.unified_diff(old, new, f"{MODULE_FILE} (old)", f"{MODULE_FILE} (new)", lineterm=""))
 
 
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 
 if TYPE_CHECKING:
@@ -45,8 +46,6 @@ def advice_after_removal(
 
 
 def _out_of_image(copy: Mapping[str, Any]) -> str:
-    from farmd.config.mirror.reader import IMAGE_FILE
-
     place = copy["directory"]
     return (
         f".\nEach server copies the files out of the image. It has finished when `farmctl mirror status` no longer "

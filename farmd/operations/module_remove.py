@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import FarmError
+from farmd.config.module import store
+from farmd.config.module.store import earlier
 from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
 from farmd.model.nodes import SILENT
 from farmd.operations.change import commit, patient_client
@@ -80,16 +82,12 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
 
 def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Steps[None]:
     """Take the module out of this server's files, and put them in force."""
-    from farmd.config.module import store
-
     with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had:
         store.remove(config, module)
         yield from put_in_force(cluster, config, _removed(config, module, then, had), module, is_removed=True)
 
 
 def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
-    from farmd.config.module.store import earlier
-
     if had_rule:
         then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
     return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"

@@ -131,22 +131,14 @@ def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
 
 def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmError], bool], every_s: float) -> T:
     """Return what `call` returns. Repeat it after an error that `is_passing`; after `within_s`, raise that error."""
-    answers: list[T] = []
-    failure: FarmError | None = None
-
-    def is_over() -> bool:
-        nonlocal failure
+    until_s = time.monotonic() + within_s
+    while True:
         try:
-            answers.append(call())
+            return call()
         except FarmError as error:
-            failure = error
-            return not is_passing(error)
-        return True
-
-    run(wait(is_over, within_s, every_s=every_s))
-    if failure is not None and not answers:
-        raise failure
-    return answers[0]
+            if not is_passing(error) or (left_s := until_s - time.monotonic()) <= 0:
+                raise
+        time.sleep(min(every_s, left_s))
 
 
 def is_restarting(error: FarmError) -> bool:

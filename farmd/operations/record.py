@@ -2,7 +2,7 @@
 """The files in which an operation that runs for the console leaves its progress.
 
 The output has the lines for people, and any traceback. The steps lie beside it, as one JSON object a line. A farmd of
-the previous release writes and reads only the output.
+release 80bd2e1d writes and reads only the output.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ class OperationRecord:
             for line in _text_of(steps_file(output)).splitlines():
                 steps.append(json.loads(line))
         text = _text_of(output)  # It is written first, so it is read last.
-        # A step that the output lacks is from an earlier run: the previous release has started this one.
+        # A step that the output lacks is from an earlier run: release 80bd2e1d has started this one.
         return cls(text, steps if all(one["text"] in text for one in steps) else [])
 
     @property
     def end(self) -> StepData | None:
-        """The step with the outcome. None if the operation still runs, was killed, or is of the previous release."""
+        """The step with the outcome. None if the operation still runs, was killed, or is of release 80bd2e1d."""
         return next((one for one in reversed(self.steps) if one["outcome"]), None)
 
 

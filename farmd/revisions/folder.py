@@ -47,28 +47,24 @@ def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFile
     """The files of `config` as they are now. FarmError if they cannot be read. `if_lost` may give a lost farm.key."""
     folder = config.path.absolute().parent / MODULES
     try:
-        key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else _key_text(config.key_file)
+        key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else _text_of(config.key_file)
         keys = {FARM_KEY: key}
         for name in KEYS[1:]:
             with suppress(FileNotFoundError):
-                keys[name] = _key_text(config.path.with_name(name))
+                keys[name] = _text_of(config.path.with_name(name))
         return ClusterFiles(shared(read_text(config.path)), keys, dict(modules_in(folder)))
     except OSError as error:
         kind = CLUSTER_FILE_MISSING if isinstance(error, FileNotFoundError) else CLUSTER_FILE_UNREADABLE
         raise kind.error(path=error.filename or folder.parent, cause=reason(error)) from error
 
 
-def _key_text(path: Path) -> str:
-    return _text_of(path.read_bytes())
-
-
 def text_here(farm_toml: Path) -> str:
     """The text of this server's farm.toml, whatever is wrong with it; "" if there is no such file. Raises OSError."""
-    return _text_of(farm_toml.read_bytes()) if farm_toml.exists() else ""
+    return _text_of(farm_toml) if farm_toml.exists() else ""
 
 
-def _text_of(data: bytes) -> str:
-    return decode_anyhow(data).replace("\r\n", "\n")
+def _text_of(path: Path) -> str:
+    return decode_anyhow(path.read_bytes()).replace("\r\n", "\n")
 
 
 def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, StoredFile]]:

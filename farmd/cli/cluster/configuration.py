@@ -4,17 +4,13 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.operations import change
-
-if TYPE_CHECKING:
-    pass
-
 
 FileArgument = Annotated[
     Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this node's own]")

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import math
 import sys
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -15,9 +15,6 @@ from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
 from farmd.operations.undrain import undrain_node, warn_of_old_copies
-
-if TYPE_CHECKING:
-    pass
 
 
 @verb(any_node=True)

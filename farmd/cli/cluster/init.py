@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from ipaddress import ip_address, ip_network
 from itertools import combinations
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -142,7 +141,7 @@ def init(
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
-    _examine(founding.FOLDER)
+    _examine()
     _offer_ports(yes=yes)
     _start(session, me.name)
     invited = session.client().invite().data
@@ -193,14 +192,12 @@ def join(
     goes on when either server fails.
     """
     from farmd import __version__
-    from farmd.config.farm import reader
     from farmd.doctor import ask_host, examine, host
     from farmd.host.firewall import needs
     from farmd.install import wheel
     from farmd.joining import caller, echo, founding, frames, network
     from farmd.joining.token import JoinToken
     from farmd.revisions.archive import RevisionArchive
-    from farmd.revisions.files import FARM_TOML
     from farmd.revisions.revision import Revision
 
     known = JoinToken.parse(sys.stdin.readline().strip() if token == "-" else token)
@@ -232,7 +229,7 @@ def join(
         got = member.post("/v1/join", "Admission", about)
     name, revision = got["name"], Revision.unpack(got["revision"])
     founding.write(founding.FOLDER, revision.files, name, own)
-    RevisionArchive(reader.load(founding.FOLDER / FARM_TOML).state_dir).add(revision)
+    RevisionArchive(_written().state_dir).add(revision)
     note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _offer_ports(yes=yes)
     _start(session, name)
@@ -240,6 +237,15 @@ def join(
     missing = _missing_service(session)
     does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
+
+
+def _written() -> FarmConfig:
+    """Load the farm.toml that `init` and `join` write."""
+    from farmd.config.farm import reader
+    from farmd.joining import founding
+    from farmd.revisions.files import FARM_TOML
+
+    return reader.load(founding.FOLDER / FARM_TOML)
 
 
 def _parse_address(text: str | None, invalid: FindingKind) -> Address | None:
@@ -271,12 +277,9 @@ def _is_member_already(
     An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
     Raises Refused if the cluster does not serve `ports`, or has removed this server.
     """
-    from farmd.config.farm import reader
-    from farmd.joining import founding
-    from farmd.revisions.files import FARM_TOML
 
     try:
-        config = reader.load(founding.FOLDER / FARM_TOML)
+        config = _written()
     except FarmError:  # farm.toml is missing or invalid.
         return False
     others = {one for member in config.members if member.id != config.me.id for one in member.addresses}
@@ -286,7 +289,7 @@ def _is_member_already(
     book = RuleBook(config.rules)
     for port in ports:
         if address is not None and not all(book.find(address, port.protocol, number) for number in port.ports):
-            raise PORT_NOT_SERVED.error(address=address, port=str(port), farm=farm, path=founding.FOLDER / FARM_TOML)
+            raise PORT_NOT_SERVED.error(address=address, port=str(port), farm=farm, path=config.path)
     status = None
     with suppress(FarmError):  # farmd does not run.
         status = session.client().status().data
@@ -375,17 +378,15 @@ def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> s
     return f"{text}. See `farmctl help rented-servers`"
 
 
-def _examine(folder: Path) -> None:
+def _examine() -> None:
     """Run the doctor's checks. If this server cannot serve, remove the new files and raise Refused."""
-    from farmd.config.farm import reader
     from farmd.doctor import examine
     from farmd.joining import founding
-    from farmd.revisions.files import FARM_TOML
 
     try:
-        _judge(examine.examine(reader.load(folder / FARM_TOML)))
+        _judge(examine.examine(_written()))
     except Refused:
-        founding.remove(folder)
+        founding.remove(founding.FOLDER)
         raise
 
 
@@ -406,12 +407,9 @@ def _judge(findings: Iterable[Diagnosis]) -> None:
 
 def _offer_ports(*, yes: bool) -> None:
     """Offer to open all ports that this server's farm.toml needs."""
-    from farmd.config.farm import reader
     from farmd.host.firewall import needs
-    from farmd.joining import founding
-    from farmd.revisions.files import FARM_TOML
 
-    offer_here(needs.of_config(reader.load(founding.FOLDER / FARM_TOML)), yes=yes)
+    offer_here(needs.of_config(_written()), yes=yes)
 
 
 def _missing_service(session: Session) -> str:
@@ -438,11 +436,8 @@ def start_units() -> None:
 
 def _start(session: Session, name: str) -> None:
     """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
-    from farmd.config.farm import reader
-    from farmd.joining import founding
-    from farmd.revisions.files import FARM_TOML
 
-    config = reader.load(founding.FOLDER / FARM_TOML)
+    config = _written()
     slack = config.timing.slack
     announce_changes(config)
     start_units()

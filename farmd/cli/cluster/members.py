@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -13,10 +13,6 @@ from farmd.cli.options import NodeArgument
 from farmd.cli.session import Session, verb
 from farmd.operations import change
 from farmd.operations.members import rekey_cluster, remove_member, replace_member
-
-if TYPE_CHECKING:
-    pass
-
 
 ForceKeysOption = Annotated[
     bool,

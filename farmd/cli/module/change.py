@@ -11,7 +11,6 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.module.install import ConfigOption, TerminalOperator
 from farmd.cli.session import Session, verb
 from farmd.model.module_options import MirrorOptions
-from farmd.operations.mirror_change import change_mirror
 
 Words = list[str] | None
 
@@ -42,6 +41,8 @@ def change(
 
     Without options, it carries out what the module's files say already, and compares user ids with the standby.
     """
+    from farmd.operations.mirror_change import change_mirror
+
     wanted = MirrorOptions(
         tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other
     )

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -126,8 +125,7 @@ def pause(session: Session, module: ModuleArgument) -> None:
     the application is healthy. If this server fails, another server takes over. Only `farmctl module resume` ends the
     pause.
     """
-    answer = session.client().order_module(module, "pause")
-    session.show(answer, answer.data["text"])
+    _command(session, module, "pause")
     if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
         note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this server fails, leaves or reboots")
         note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
@@ -139,8 +137,7 @@ def resume(session: Session, module: ModuleArgument) -> None:
 
     farmd again restarts or moves the module when a check fails.
     """
-    answer = session.client().order_module(module, "resume")
-    session.show(answer, answer.data["text"])
+    _command(session, module, "resume")
 
 
 @verb(any_node=True)
@@ -153,8 +150,7 @@ def boot(
 
     This choice overrides `boot` in the module's module.toml.
     """
-    answer = session.client().order_module(module, f"boot-{policy}")
-    session.show(answer, answer.data["text"])
+    _command(session, module, f"boot-{policy}")
 
 
 @verb(any_node=True)
@@ -177,7 +173,7 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
     if there is None:
         _command(session, module, "swap", "SECOND", wait)
         return
-    answer = _patient(session).client().order_module(module, "swap")
+    answer = session.patient(PROMOTION_S).client().order_module(module, "swap")
     mine = _arrived(here, there, module, wait)
     session.show(answer, f"{module} runs on {mine['peer']} now. Here {condition(mine)}")
 
@@ -186,7 +182,7 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
     """A client for the module's peer. None if the peer cannot be asked, as in a farm without farm-web."""
     if "peer" not in data:
         return None
-    there = replace(session, node=data["peer"]).client()
+    there = session.on(data["peer"]).client()
     try:
         there.module(data["name"])
     except FarmError as error:
@@ -306,15 +302,10 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
     return data
 
 
-def _patient(session: Session) -> Session:
-    """`session` with a timeout that is long enough for a command that moves a module."""
-    return replace(session, timeout_s=max(session.timeout_s, PROMOTION_S))
-
-
 def _command(
-    session: Session, module: str, verb_: str, target: str, wait_s: float, body: dict[str, Any] | None = None
+    session: Session, module: str, verb_: str, target: str = "", wait_s: float = 0, body: dict[str, Any] | None = None
 ) -> None:
-    patient = _patient(session) if verb_ in ("swap", "prim") else session
+    patient = session.patient(PROMOTION_S) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, body)
     data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":

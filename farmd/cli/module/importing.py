@@ -7,6 +7,7 @@ import os
 import pwd
 from collections.abc import Sequence
 from dataclasses import asdict
+from ipaddress import ip_network
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -97,15 +98,9 @@ def _refuse_foreign_networks(folder: Path) -> None:
     vips = {vip for name in record.modules for vip in load_any(folder / name).vips}
     own = [address for address, _ in with_networks() if address.ip not in vips]
     for network in record.networks:
-        if not any(_lies_in(network, str(address.network)) for address in own):
+        if not any(ip_network(network).network_address in address.network for address in own):
             cause = f"this node has no address of its own in {network}, so only keepalived's VIP gives it a route there"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Give each node an address there, or add --force")
-
-
-def _lies_in(network: str, other: str) -> bool:
-    from ipaddress import ip_network
-
-    return ip_network(network).network_address in ip_network(other)
 
 
 def _default_user() -> str:

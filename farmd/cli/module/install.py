@@ -21,8 +21,6 @@ from farmd.cli.options import agree
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.model.module_options import ReadyOptions
-from farmd.operations.module_add import NewModule, add_module
-from farmd.operations.module_remove import remove_module
 
 if TYPE_CHECKING:
     from farmd.findings.finding import Finding
@@ -180,6 +178,7 @@ def add(
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """
     from farmd.config.safekit.package import parse_settings
+    from farmd.operations.module_add import NewModule, add_module
 
     if source is None:
         show_ready(session)
@@ -201,6 +200,8 @@ def remove(
     `farmctl module undo` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the server
     with the data instead.
     """
+    from farmd.operations.module_remove import remove_module
+
     session.follow(remove_module(session, config, module, TerminalOperator(session, yes)))
 
 

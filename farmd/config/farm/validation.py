@@ -7,7 +7,7 @@ from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
-from farmd.base.phrases import suggestion
+from farmd.base.phrases import counted, suggestion
 from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Mistake, Path
@@ -198,8 +198,8 @@ def _profile(file: FarmFile) -> Iterator[Mistake]:
     nodes = sum(member.role is Role.NODE for member in file.member)
     witnesses = len(file.member) - nodes
     if nodes != 2 or witnesses:
-        count = f"{nodes} node{'s' if nodes != 1 else ''}"
-        count += f" and {witnesses} witness{'es' if witnesses != 1 else ''}" if witnesses else ""
+        count = counted(nodes, "node")
+        count += f" and {counted(witnesses, 'witness', 'witnesses')}" if witnesses else ""
         step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a server fails.'
         step = 'Add the second node, or use profile = "exclusive".' if len(file.member) < 2 else step
         yield Mistake(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)

@@ -322,9 +322,8 @@ class ApplicationsConfig:
         found = list(self.rules)
         for vip in () if self.drop_without_rule else self.vips:
             for protocol in Protocol:
-                taken = [rule.ports for rule in self.rules if (rule.vip, rule.protocol) == (vip, protocol)]
-                for first, last in _gaps(taken):
-                    found.append(Rule(NO_RULE, "", vip, protocol, first, Affinity.CLIENT_IP, 0, last))
+                for gap in _gaps(self.rules, vip, protocol, ALL_PORTS):
+                    found.append(Rule(NO_RULE, "", vip, protocol, gap[0], Affinity.CLIENT_IP, 0, gap[-1]))
         return tuple(found)
 
 
@@ -365,24 +364,16 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
 def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
     """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`. Ports without a rule count if they pass."""
-    served = sorted(after.placing_rules(), key=lambda rule: rule.port)
-
-    def gaps(old: Rule) -> Iterator[range]:
-        start = old.ports.start
-        for rule in served:
-            if (rule.vip, rule.protocol) == (old.vip, old.protocol):
-                yield range(start, min(rule.ports.start, old.ports.stop))
-                start = max(start, rule.ports.stop)
-        yield range(start, old.ports.stop)
-
-    ended = ((old, gap) for old in before.placing_rules() for gap in gaps(old) if gap)
+    served = after.placing_rules()
+    ended = ((old, gap) for old in before.placing_rules() for gap in _gaps(served, old.vip, old.protocol, old.ports))
     return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old, gap in ended]
 
 
-def _gaps(taken: Iterable[range]) -> Iterator[tuple[int, int]]:
-    """First and last of all ports between those that are taken."""
-    free = ALL_PORTS.start
-    for ports in (*sorted(taken, key=lambda ports: ports.start), range(ALL_PORTS.stop, ALL_PORTS.stop)):
-        if free < ports.start:
-            yield free, ports.start - 1
-        free = ports.stop
+def _gaps(rules: Iterable[Rule], vip: Address, protocol: Protocol, within: range) -> Iterator[range]:
+    """Yield the runs of ports in `within` that no rule for this VIP and protocol has."""
+    taken = sorted((one.ports.start, one.ports.stop) for one in rules if (one.vip, one.protocol) == (vip, protocol))
+    free = within.start
+    for start, stop in (*taken, (within.stop, within.stop)):
+        if gap := range(free, min(start, within.stop)):
+            yield gap
+        free = max(free, stop)

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from farmd.base.errors import writing
+from farmd.base.net.codec import from_json
 from farmd.config.keepalived.modules import Imported
 from farmd.config.keepalived.statements import LineFate
 from farmd.config.module.reader import MODULE_FILE, parse_module
@@ -54,8 +55,6 @@ def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, over
 def read_import(folder: Path) -> ImportRecord:
     """What `write_import` has noted. Raises BadRequest."""
     try:
-        return ImportRecord(
-            **{key: list(map(str, one)) for key, one in json.loads((folder / _FILE).read_text()).items()}
-        )
-    except (OSError, ValueError, TypeError, AttributeError):
+        return from_json(ImportRecord, json.loads((folder / _FILE).read_text()), is_strict=True)
+    except (OSError, ValueError, TypeError, KeyError):
         raise NOT_AN_IMPORT.error(folder=folder, file=_FILE) from None

@@ -7,9 +7,8 @@ import re
 import socket
 from contextlib import suppress
 from ipaddress import ip_address
-from urllib.parse import urlsplit
 
-from farmd.config.module.values import CheckKind, ModuleCheck, host_port
+from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.findings.catalogue.files import CHECK_HOST, CHECK_URL
 from farmd.findings.finding import Finding
 
@@ -20,15 +19,10 @@ _NOT_IN_URL = re.compile(r"[^!-~]")
 
 def target_fault(check: ModuleCheck, file: str) -> Finding | None:
     """What is wrong with the host or the URL of a check in `file` that the reader has accepted."""
-    if check.kind is CheckKind.TCP:
-        host = host_port(check.target)[0]
-    elif check.kind is CheckKind.DNS:
-        host = host_port(check.target.partition("@")[2], 53)[0]
-    elif check.kind is CheckKind.HTTP:
-        if odd := _NOT_IN_URL.search(check.target.partition("#")[0]):
-            return CHECK_URL(file=file, check=check.resource, character=f"U+{ord(odd[0]):04X}", value=check.target)
-        host = urlsplit(check.target).hostname or ""
-    else:
+    if check.kind is CheckKind.HTTP and (odd := _NOT_IN_URL.search(check.target.partition("#")[0])):
+        return CHECK_URL(file=file, check=check.resource, character=f"U+{ord(odd[0]):04X}", value=check.target)
+    host, port = check.endpoint()
+    if not port:
         return None
     return None if _is_host(host) else CHECK_HOST(file=file, check=check.resource, host=host[:60], value=check.target)
 

@@ -6,14 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 from farmd.config.edit import Append, edit, values_of
 from farmd.config.module.reader import parse_module
-from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, ModuleRule
+from farmd.config.module.values import CheckKind, ModuleConfig, ModuleRule
 from farmd.findings.catalogue.operations import MODULE_EXISTS
-
-_DNS_PORT = 53
 
 
 def extended(text: str, plan: str, file: Path) -> str:
@@ -52,17 +49,10 @@ def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) ->
             yield Append(("rule",), table | {"vip": str(rule.vip)} if set(old.vips) - {rule.vip} else table)
     checks = [one for one in new.checks if one.kind is not CheckKind.SERVICE]
     for check, table in zip(checks, planned.get("check", ()), strict=True):
-        if (port := _port(check)) in ports and all(one.target != check.target for one in old.checks):
+        if (port := check.endpoint()[1]) in ports and all(one.target != check.target for one in old.checks):
             is_taken = any(one.name == check.name for one in old.checks)
             yield Append(("check",), table | {"name": f"port-{port}"} if is_taken else table)
 
 
 def _covers(rule: ModuleRule, other: ModuleRule) -> bool:
     return (rule.vip, rule.protocol) == (other.vip, other.protocol) and other.ports[0] in rule.ports
-
-
-def _port(check: ModuleCheck) -> int:
-    if check.kind is CheckKind.DNS:
-        return _DNS_PORT
-    url = urlsplit(check.target if check.kind is CheckKind.HTTP else f"//{check.target}")
-    return url.port or (443 if url.scheme == "https" else 80)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from farmd.config.module.values import ModuleAction
 from farmd.model.resources import ResourceState
@@ -27,6 +28,7 @@ _TOKEN = re.compile(
     r"(?P<space>(?:\s|//[^\n]*|/\*.*?\*/)+)|(?P<op>&&|\|\||==|!=|[!():;=])|(?P<word>[A-Za-z_][\w.@\[\]:*?-]*)",
     re.DOTALL,
 )
+_EXAMPLE = "Rules look like `name: if (tcp.web == down) then stop();`"
 _STATES = tuple(ResourceState)
 
 
@@ -111,9 +113,7 @@ class _RuleParser:
         while at < len(text):
             token = _TOKEN.match(text, at)
             if token is None:
-                raise RuleError(
-                    at, f"{text[at]!r} means nothing here", "Rules look like `name: if (tcp.web == down) then stop();`"
-                )
+                raise RuleError(at, f"{text[at]!r} means nothing here", _EXAMPLE)
             if token.lastgroup != "space":
                 self._tokens += _split_label(token[0], at) if token.lastgroup == "word" else [(token[0], at)]
             at = token.end()
@@ -153,10 +153,7 @@ class _RuleParser:
         return ModuleAction(word)
 
     def _any(self, depth: int) -> Expression:
-        return self._joined("||", self._all, depth)
-
-    def _all(self, depth: int) -> Expression:
-        return self._joined("&&", self._one, depth)
+        return self._joined("||", partial(self._joined, "&&", self._one), depth)
 
     def _joined(self, operator: str, inner: Callable[[int], Expression], depth: int) -> Expression:
         parts = [inner(depth)]
@@ -212,19 +209,13 @@ class _RuleParser:
     def _take(self, expected: str) -> None:
         if self._peek() != expected:
             found = f'"{self._peek()}"' if self._peek() else "the end"
-            raise RuleError(
-                self._place(),
-                f'expected "{expected}", but found {found}',
-                "Rules look like `name: if (tcp.web == down) then stop();`",
-            )
+            raise RuleError(self._place(), f'expected "{expected}", but found {found}', _EXAMPLE)
         self._next += 1
 
     def _word(self, what: str) -> str:
         word = self._peek()
         if not re.match(r"[A-Za-z_]", word):
-            raise RuleError(
-                self._place(), f"{what} is missing", "Rules look like `name: if (tcp.web == down) then stop();`"
-            )
+            raise RuleError(self._place(), f"{what} is missing", _EXAMPLE)
         self._next += 1
         return word
 

@@ -57,7 +57,7 @@ def load_any(folder: Path) -> ModuleConfig:
 
 
 def plain_file(name: str, data: bytes) -> bytes:
-    """The file `name` of a module as every release reads it. What the earlier releases have read stays as it is."""
+    """The file `name` of a module as every release reads it. What release 80bd2e1d has read stays as it is."""
     from farmd.config.safekit.package import USERCONFIG, in_utf8
 
     if name == USERCONFIG and encoding_of(data) != "utf-8":

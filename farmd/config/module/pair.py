@@ -30,7 +30,7 @@ from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import at_port
 
 if TYPE_CHECKING:
-    from farmd.config.farm.schema import FarmFile, MemberTable
+    from farmd.config.farm.schema import FarmFile
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]*")
 REGISTER_PORT = 4808
@@ -140,17 +140,13 @@ def place_of(member: Member, port: int) -> str:
 
 def with_nodes(file: FarmFile, modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
     """`modules`, where those of mode `mirror` that name no nodes get the farm's two."""
-    nodes = tuple(member.name for member in sorted(file.member, key=_number) if member.role is Role.NODE)
+    nodes = tuple(member.name for member in sorted(file.member, key=lambda one: one.number) if member.role is Role.NODE)
     if len(nodes) != 2:
         return list(modules)
     return [
         replace(module, pair=replace(module.pair, nodes=nodes)) if module.pair and not module.pair.nodes else module
         for module in modules
     ]
-
-
-def _number(member: MemberTable) -> int:
-    return member.number
 
 
 def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[Problem]:

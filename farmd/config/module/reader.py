@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from farmd.base.errors import ConfigError
 from farmd.config.module.values import (
+    CHECK_KEYS,
     CheckKind,
     CheckPhase,
     ModuleAction,
@@ -189,7 +190,9 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
     # The service behind a floating VIP runs on every node, and is not farmd's to restart.
     has_application = file.services or not all(one.routes_vip for one in file.ocf)
     is_before = table.weight or table.elects or (file.floating and not has_application)
-    usual = usual_check(_kinds()[key], target, table.interval, table.when or (CheckPhase.BEFORE if is_before else None))
+    usual = usual_check(
+        CHECK_KEYS[key], target, table.interval, table.when or (CheckPhase.BEFORE if is_before else None)
+    )
     return replace(
         usual,
         name=table.name or usual.name,
@@ -218,15 +221,9 @@ def _default_name(target: str) -> str:
     return re.sub(r"[^A-Za-z0-9.]+", "-", target.partition("://")[2] or target).strip("-.")[:60] or "check"
 
 
-def _kinds() -> dict[str, CheckKind]:
-    from farmd.config.module.schema import CHECK_KEYS
-
-    return CHECK_KEYS
-
-
 def _target(table: CheckTable) -> tuple[str, str]:
     """The key that says what the check looks at, and its value."""
-    return next((key, str(value)) for key in _kinds() if (value := getattr(table, key)) is not None)
+    return next((key, str(value)) for key in CHECK_KEYS if (value := getattr(table, key)) is not None)
 
 
 # -- what entries mean to each other ------------------------------------------------------------------------------
@@ -364,10 +361,10 @@ def _agent_mistakes(file: ModuleFile) -> Iterator[Mistake]:
 def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     names: set[str] = set()
     for i, table in enumerate(file.check):
-        given = [key for key in _kinds() if getattr(table, key) is not None]
+        given = [key for key in CHECK_KEYS if getattr(table, key) is not None]
         if len(given) != 1:
             what = f"has {' and '.join(given)}" if given else "does not say what to check"
-            yield Mistake(("check", i), f"this check {what}", f"Give it exactly one of {', '.join(_kinds())}.")
+            yield Mistake(("check", i), f"this check {what}", f"Give it exactly one of {', '.join(CHECK_KEYS)}.")
             continue
         key, target = given[0], str(getattr(table, given[0]))
         if wrong := _wrong_target(key, target):

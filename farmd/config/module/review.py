@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a module will run. `module check`, `module add` and `apply` ask this of new files.
 
-Loading a module does not: what an earlier release has stored must never keep farmd from starting.
+Loading a module does not: what is stored already must never keep farmd from starting.
 """
 
 from __future__ import annotations

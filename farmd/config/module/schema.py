@@ -32,7 +32,6 @@ from farmd.config.module.values import (
     MIRROR_PORT,
     AllFail,
     BootPolicy,
-    CheckKind,
     CheckPhase,
     HookState,
     ModuleAction,
@@ -41,20 +40,6 @@ from farmd.config.module.values import (
 from farmd.config.shared_paths import MAX_SHARED
 from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 
-CHECK_KEYS = {
-    "process": CheckKind.PROCESS,
-    "service": CheckKind.SERVICE,
-    "tcp": CheckKind.TCP,
-    "http": CheckKind.HTTP,
-    "ping": CheckKind.PING,
-    "interface": CheckKind.INTERFACE,
-    "address": CheckKind.ADDRESS,
-    "script": CheckKind.SCRIPT,
-    "module": CheckKind.MODULE,
-    "dns": CheckKind.DNS,
-    "command": CheckKind.COMMAND,
-}
-"""The key of a `[[check]]` that says what it looks at -> its kind."""
 MAX_CHECKS = 100
 MAX_SERVICES = 32
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")

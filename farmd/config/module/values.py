@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from farmd.config.shared_paths import SharedPath
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
@@ -67,6 +68,22 @@ class CheckKind(StrEnum):
     DNS = "dns"
     COMMAND = "command"
     OCF = "ocf"
+
+
+CHECK_KEYS = {
+    "process": CheckKind.PROCESS,
+    "service": CheckKind.SERVICE,
+    "tcp": CheckKind.TCP,
+    "http": CheckKind.HTTP,
+    "ping": CheckKind.PING,
+    "interface": CheckKind.INTERFACE,
+    "address": CheckKind.ADDRESS,
+    "script": CheckKind.SCRIPT,
+    "module": CheckKind.MODULE,
+    "dns": CheckKind.DNS,
+    "command": CheckKind.COMMAND,
+}
+"""The key of a `[[check]]` that says what it looks at -> its kind."""
 
 
 class HookState(StrEnum):
@@ -156,6 +173,15 @@ class ModuleCheck:
     def resource(self) -> str:
         """The resource that this check sets: `class.id`."""
         return f"{self.family or self.kind}.{self.name}"
+
+    def endpoint(self) -> tuple[str, int]:
+        """Return the host and port that it asks as a client does; "" and 0 if it looks at something else."""
+        if self.kind is CheckKind.HTTP:
+            url = urlsplit(self.target)
+            return url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+        if self.kind is CheckKind.DNS:
+            return host_port(self.target.partition("@")[2], 53)
+        return host_port(self.target) if self.kind is CheckKind.TCP else ("", 0)
 
     def argument_words(self) -> list[str]:
         """custom: the script's arguments, split as a shell does. Raises ValueError."""

@@ -13,9 +13,10 @@ from dataclasses import replace
 
 from farmd.config.durations import UNITS
 from farmd.config.module.reader import usual_agent_name, usual_check
-from farmd.config.module.schema import CHECK_KEYS, TAKEOVERS
+from farmd.config.module.schema import TAKEOVERS
 from farmd.config.module.sharing import with_shared
 from farmd.config.module.values import (
+    CHECK_KEYS,
     MIRROR_PORT,
     AllFail,
     BootPolicy,

@@ -60,6 +60,10 @@ class SafeElement:
     empty: dict[str, str] = field(default_factory=dict)
     """Attributes that are empty because of a macro -> the macro."""
 
+    def mistake(self, cause: str, next_step: str) -> XmlMistake:
+        """Return a mistake at this element's place."""
+        return XmlMistake(self.line, self.column, cause, next_step)
+
     def every(self, name: str) -> list[SafeElement]:
         """Its children of that name."""
         return [child for child in self.children if child.name == name]
@@ -151,7 +155,7 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
     given = {name: value for name, value in given.items() if value or name not in lacking}
     if unknown := [name for name in given if name not in macros]:
         known = ", ".join({**macros, **lacking}) or "none"
-        raise XmlMistake(root.line, root.column, f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
+        raise root.mistake(f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
     if _SERVICES in given:
         # Packages name the process as it is called where they were made, such as mysqld. Here it may be mariadbd.
         for element in root.walk():
@@ -244,20 +248,18 @@ class _MacroFiller:
             name = match[1]
             if name not in self._known:
                 cause, step = f'there is no macro "{name}"', f'Add <macro name="{name}" value="..."/>.'
-                raise XmlMistake(where.line, where.column, cause, step)
+                raise where.mistake(cause, step)
             self._left -= len(self._known[name])
             if self._left < 0:
                 cause = f"the values of macros have more than {MAX_BYTES // 1024} KiB"
-                raise XmlMistake(where.line, where.column, cause, "Give them shorter ones.")
+                raise where.mistake(cause, "Give them shorter ones.")
             return self._known[name]
 
         for _ in range(_MAX_MACROS):
             if not _MACRO.search(text):
                 return text
             text = _MACRO.sub(value, text)
-        raise XmlMistake(
-            where.line, where.column, "its macros name each other in a circle", "Give one of them a value."
-        )
+        raise where.mistake("its macros name each other in a circle", "Give one of them a value.")
 
 
 def render_xml(element: SafeElement, depth: int = 0) -> str:

@@ -72,11 +72,11 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
         problems += _vocabulary(tree)
         if not problems:
             values = fill_macros(tree, macros, os.environ)
-            return SafeModule(_UserconfigReader(tree, folder).module(), tree, values)
+            config = _UserconfigReader(tree, folder, problems).module()
+            if not problems:
+                return SafeModule(config, tree, values)
     except XmlMistake as error:
         problems.append(error)
-    except _Several as error:
-        problems += error.mistakes
     placed = (Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems[:MAX_PROBLEMS])
     raise ConfigError(tuple(naming_characters(one, text) for one in placed))
 
@@ -85,8 +85,7 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
     """Elements and attributes that SafeKit does not know, or that farmd cannot do."""
     found = []
     if tree.name != "safe":
-        found.append(XmlMistake(tree.line, tree.column, f"the file begins with <{tree.name}>", "It should be <safe>."))
-        return found
+        return [tree.mistake(f"the file begins with <{tree.name}>", "It should be <safe>.")]
     for element in tree.walk():
         tag = TAGS[element.name]
         for child in element.children:
@@ -94,7 +93,7 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
                 found.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
                 return found  # What is below it has no meaning.
         if tag.effect is WordEffect.NOT_HERE:
-            found.append(_here(element, f"<{element.name}> does not work here: {tag.says}", "Remove it."))
+            found.append(element.mistake(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
             continue
         for name, value in element.attributes.items():
             word = tag.attributes.get(name)
@@ -102,42 +101,30 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
                 cause = f'<{element.name}> has no attribute "{name[:60]}"'
                 found.append(_unknown(element, name, tuple(tag.attributes), cause))
             elif word.effect is WordEffect.NOT_HERE and value.lower() not in word.harmless:
-                found.append(_here(element, f'{name}="{value}" does not work here: {word.says}', "Remove it."))
+                found.append(element.mistake(f'{name}="{value}" does not work here: {word.says}', "Remove it."))
     return found
 
 
 def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlMistake:
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
     older = " Remove it if it is of an older version of SafeKit." * bool(known)
-    return _here(element, cause, suggestion(word, known, otherwise) + older)
-
-
-def _here(element: SafeElement, cause: str, next_step: str) -> XmlMistake:
-    return XmlMistake(element.line, element.column, cause, next_step)
+    return element.mistake(cause, suggestion(word, known, otherwise) + older)
 
 
 _T = TypeVar("_T")
 
 
-class _Several(Exception):
-    """All mistakes of meaning."""
-
-    def __init__(self, mistakes: list[XmlMistake]) -> None:
-        super().__init__()
-        self.mistakes = mistakes
-
-
 class _UserconfigReader:
     """From a tree whose words are all right to a module. Mistakes are collected, so that one run shows all."""
 
-    def __init__(self, tree: SafeElement, folder: Path) -> None:
+    def __init__(self, tree: SafeElement, folder: Path, mistakes: list[XmlMistake]) -> None:
         self._folder = folder
-        self._mistakes: list[XmlMistake] = []
+        self._mistakes = mistakes
         self._empty: set[str] = set()
         """Macros without a value that needs one."""
         services = tree.every("service")
         if len(services) != 1:
-            raise _here(tree, f"there are {len(services)} <service> elements", "Write exactly one.")
+            raise tree.mistake(f"there are {len(services)} <service> elements", "Write exactly one.")
         self._service = services[0]
         self._mode = self._choice(self._service, "mode", {one.value: one for one in ModuleMode}, "")
 
@@ -169,8 +156,6 @@ class _UserconfigReader:
             source="conf/userconfig.xml",
         )
         self._check_failover(failover)
-        if self._mistakes:
-            raise _Several(self._mistakes)
         return config
 
     def _variables(self, user: SafeElement | None) -> Iterator[tuple[str, str]]:
@@ -329,7 +314,7 @@ class _UserconfigReader:
     # -- values -----------------------------------------------------------------------------------------------------
 
     def _wrong(self, element: SafeElement, cause: str, next_step: str) -> None:
-        self._mistakes.append(_here(element, cause, next_step))
+        self._mistakes.append(element.mistake(cause, next_step))
 
     def _is_empty(self, element: SafeElement, name: str) -> bool:
         """Whether a value is missing because a macro is empty. That is said once, whatever it is used for."""

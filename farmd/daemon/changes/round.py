@@ -32,7 +32,7 @@ _TRIES = 10
 _RETRY_S = 1.0
 _AWAY = (PeerError, DaemonUnreachable, TimedOut)
 _OLD_TIMINGS = [TIMINGS[name] for name in ("default", "fast", "slow")]
-"""All that releases before 0.4.0 know."""
+"""All that release 80bd2e1d knows."""
 
 AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
 """POSTs to another server's API and returns the answer's data. Raises FarmError; `_AWAY` if the server is away."""

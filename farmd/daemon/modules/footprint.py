@@ -134,7 +134,7 @@ class FootprintMonitor(Controller):
         return [*self._here, *self._there]
 
     async def standby_installation(self) -> InstallationData | None:
-        """What the other node has; None if it does not say, as one of the previous release does not."""
+        """What the other node has; None if it does not say, as one of release 80bd2e1d does not."""
         with suppress(FarmError):
             path = f"{module_path(self._config.name)}/installation"
             return cast(InstallationData, (await self._nodes.call(self._peer, "GET", path, within_s=_ASK_S)).data)

@@ -300,10 +300,6 @@ class ModuleManager(Controller):
             return OtherModule("not a module of this node")
         return OtherModule(supervisor.state, is_ready=supervisor.standing[1] is Readiness.READY)
 
-    def every(self) -> list[ModuleData]:
-        """All modules on this node."""
-        return [self._data(supervisor) for supervisor in self._supervisors.values()]
-
     async def _roles_known(self) -> None:
         """Just after farmd's start, wait until the mirrors have answered. Else a serving primary shows as waiting."""
         for name in self._pairs.keys() - self._early:
@@ -316,8 +312,8 @@ class ModuleManager(Controller):
     async def show(self) -> ControllerStatus:
         """All modules on this node, and what is wrong with them."""
         await self._roles_known()
-        modules = self.every()
-        # Before `_under_lease`: a missing lease is not reported here.
+        modules = list(map(self._data, self._supervisors.values()))
+        # Before `_completed`: a missing lease is not reported here.
         findings = [
             one for each in modules for one in module_findings(each, is_in_force=each["name"] not in self._early)
         ]
@@ -326,37 +322,32 @@ class ModuleManager(Controller):
         for name, supervisor in self._supervisors.items():
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
-        return ControllerStatus(await self._under_lease(self._with_agents(modules)), findings=findings)
+        return ControllerStatus(await self._completed(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
         """All modules on this node."""
         await self._roles_known()
-        return ModuleList(modules=await self._under_lease(self._with_agents(self.every())))
+        return ModuleList(modules=await self._completed(list(map(self._data, self._supervisors.values()))))
 
     async def module(self, name: str) -> ModuleData:
         """One module."""
         await self._roles_known()
         data = self._data(self._supervisor(name))
-        await self._under_lease(self._with_agents([data]))
+        await self._completed([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 
-    def _with_agents(self, modules: list[ModuleData]) -> list[ModuleData]:
-        """Add routes and a standby's probes to the checks of `modules`. They have findings of their own."""
-        for one in modules:
-            one["checks"] += self._agents[one["name"]].checks if one["name"] in self._agents else []
-        return modules
-
     def agents_unfit(self, name: str) -> str:
         """Why the module's agents would fail on this standby; "" if nothing is known against them."""
         return self._agents[name].unfit() if self._supervisor(name).config.name in self._agents else ""
 
-    async def _under_lease(self, modules: list[ModuleData]) -> list[ModuleData]:
-        """Mark `modules` as not serving if this node has no lease, or leaves their clients to another primary."""
-        for one in (one for one in modules if one["name"] in self.shares.yielded):
-            one["serving"] = False
+    async def _completed(self, modules: list[ModuleData]) -> list[ModuleData]:
+        """Add what has findings of its own: routes, a standby's probes, a missing lease, and another primary."""
+        for one in modules:
+            one["checks"] += self._agents[one["name"]].checks if one["name"] in self._agents else []
+            one["serving"] &= one["name"] not in self.shares.yielded
         with suppress(FarmError):  # If the engine does not answer, the lease is unknown.
             report = await self._engine.glance()
             for one in modules if not report.has_lease else ():
@@ -426,8 +417,7 @@ class ModuleManager(Controller):
 
     async def output(self, name: str, run: str, offset: int) -> OutputData:
         """The output of one run of the module's scripts."""
-        found = self._supervisor(name).scripts.output(run, offset)
-        return OutputData(runs=list(found.runs), run=found.run, text=found.text, end=found.end)
+        return self._supervisor(name).scripts.output(run, offset)
 
     async def catalogue(self) -> CatalogueData:
         """The ready modules, and which of their applications run here without a module."""

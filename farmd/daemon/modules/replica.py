@@ -52,18 +52,14 @@ def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: 
     """What people read when the mirror refuses a command. `serving_peer`: the peer if it has the clients; else ""."""
     if serving_peer and refusal.accept and not copy.connected:  # The mirror would advise to start that peer.
         return _unconnected(serving_peer, mirror)
-    return WaitReason(refusal.cause, step_after_refusal(mirror.name, refusal))
+    step = f"{remedy_of(refusal)}: run {promote_command(mirror.name, refusal.accept)}" if refusal.accept else ""
+    return WaitReason(refusal.cause, step)
 
 
 def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
     why = f"{peer} serves it, but the two copies have no connection, so this one falls behind"
     step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
     return WaitReason(why, step)
-
-
-def step_after_refusal(name: str, refusal: FarmError) -> str:
-    """The next step that promotes this mirror despite `refusal`; "" if the refusal cannot be overridden."""
-    return f"{remedy_of(refusal)}: run {promote_command(name, refusal.accept)}" if refusal.accept else ""
 
 
 def seen_of(status: AgentStatus, why: str) -> CopySeen:

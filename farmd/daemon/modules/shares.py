@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
@@ -32,18 +32,12 @@ from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
+from farmd.modules.outside import EmitAbout
 
 _STEPS = 4
 """A slow start gives a node its share back in this many steps."""
 _WHOLE = 100
 """The weight of a group's only owner. Any number above 0 would do."""
-
-
-class EmitForModule(Protocol):
-    """Records an event about a module: its name, type and text, and more data."""
-
-    def __call__(self, name: str, kind: str, text: str, **more: object) -> None:
-        """Never raises."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +74,7 @@ class ModuleShares(Controller):
         engine: EngineSupervisor,
         eligibility: Eligibility,
         pairs: Mapping[str, PrimaryStandby],
-        emit: EmitForModule,
+        emit: EmitAbout,
         note_others: Callable[[str, bool], None],
     ) -> None:
         """`note_others` is told whether another node serves the clients of a module that runs on all."""
@@ -106,9 +100,8 @@ class ModuleShares(Controller):
         """Note whether this node should have clients of `module`."""
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
-                self._emit_about(
-                    module.name, ModuleEventType.SHARE, _words(serves, reason), cause=reason, serves=serves
-                )
+                text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
+                self._emit_about(module.name, ModuleEventType.SHARE, text, cause=reason, serves=serves)
             since_s = asyncio.get_running_loop().time() if module.name in self._intents and serves else None
             self._intents[module.name] = _Intent(module, serves, since_s)
             self.wake()
@@ -273,7 +266,3 @@ def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:
     """The weight of a node whose application has been healthy for `warm_s`. It rises in `_STEPS` equal steps."""
     step = min(int(_STEPS * warm_s / slow_start_s) + 1, _STEPS)
     return max(configured * step // _STEPS, min(configured, 1))
-
-
-def _words(serves: bool, reason: str) -> str:
-    return "takes its share of the clients" if serves else f"gives its clients away: {reason}"
