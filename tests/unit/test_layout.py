@@ -113,7 +113,6 @@ HEAVY = {
     "cryptography",
     "starlette",
     "uvicorn",
-    "spanned_toml",
     "hypothesis",
 }
 LIGHT_MODULES = [
