@@ -9,7 +9,6 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.errors import FarmError
-from farmd.console.fates import moves_by_itself
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
@@ -24,6 +23,7 @@ from farmd.findings.catalogue.console import (
     NOT_A_WEIGHT,
 )
 from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
+from farmd.findings.fates import takes_over
 from farmd.findings.finding import reworded
 from farmd.findings.legacy import remedy_of
 from farmd.model.answers import MemberData, PredictionData
@@ -188,7 +188,7 @@ def _moves(seen: Seen, node: str) -> Iterator[str]:
     for copies in pairs(seen):
         other = next((one for one in copies.reports if one != node), "")
         if copies.in_sync and other and node in copies.reports:
-            if copies.primary == node and not moves_by_itself(seen, copies.name, other):
+            if copies.primary == node and not takes_over(seen.module(copies.name, other)):
                 yield say("command.drain_stays", module=copies.name)
                 continue
             if copies.primary == node:

@@ -12,7 +12,6 @@ from urllib.parse import quote
 from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.model.answers import (
     EventData,
-    FailureForecast,
     FarmStatus,
     GroupShare,
     MemberData,
@@ -21,7 +20,7 @@ from farmd.model.answers import (
     RuleData,
     ThirdVoteData,
 )
-from farmd.model.nodes import SILENT, MemberState, Quorum, Role
+from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.storydata import StoryData
 
 GONE = SILENT
@@ -121,11 +120,8 @@ class Seen:
         store = self.third_vote
         whole = len(voters) + (store is not None)
         needed = 1 if self.status["profile"] == "available" else whole // 2 + 1
-        return present + (store is not None and self._is_store_reached), whole, needed
-
-    @property
-    def _is_store_reached(self) -> bool:
-        return all(one["answers"] for said in self.everybody() for one in said.get("third_vote", ()))
+        is_reached = all(one["answers"] for said in self.everybody() for one in said.get("third_vote", ()))
+        return present + (store is not None and is_reached), whole, needed
 
     @property
     def third_vote(self) -> ThirdVoteData | None:
@@ -135,17 +131,7 @@ class Seen:
     @property
     def may_lose_one(self) -> bool:
         """Whether clients are served on whichever server fails next."""
-        return len(self.living) > 1 and not any(map(self.needs_vote_of, self.status["members"]))
-
-    def if_fails(self, member: MemberData) -> FailureForecast:
-        """What farmd predicts for the failure of this member. Without a prediction nothing is promised."""
-        worst = FailureForecast(quorum=Quorum.LOST, unserved=self.status["groups"])
-        return self.status.get("if_fails", {}).get(member["name"], worst)
-
-    def needs_vote_of(self, member: MemberData) -> bool:
-        """Whether all servers stop serving if this member, which is heard now, fails."""
-        quorum = self.if_fails(member)["quorum"]
-        return quorum == Quorum.LOST or (quorum == Quorum.TIEBREAKER and not self._is_store_reached)
+        return len(self.living) > 1 and not self.health.needed_voters
 
     def has_lease(self, node: str) -> bool:
         """Whether a node may serve at all, by its own word; a node that says nothing may."""

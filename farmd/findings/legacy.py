@@ -16,7 +16,6 @@ from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.findings.finding import Finding
 from farmd.model.agent_status import AgentStatus, PromotionAdvice
 from farmd.model.answers import ProblemData
-from farmd.model.storydata import StoryData
 
 _FOR_MODULES = (
     (r"; choose which to give up, .*? there", "; `farmctl status` names the steps for its module"),
@@ -88,52 +87,6 @@ def remedy_of(refusal: FarmError) -> str:
 def has_failed_too_often(trouble: str) -> bool:
     """Whether a module's state file says that it was stopped after too many failures."""
     return trouble.startswith("stopped for good")
-
-
-def is_refused_takeover(text: str) -> bool:
-    """Whether an event `module.refused` without the value `verb` tells of a takeover."""
-    return "cannot take over" in text
-
-
-def cause_of_refusal(text: str) -> str:
-    """For a story, the cause of an event `module.refused` without a code: without the details after a colon."""
-    return text.partition(": ")[2].partition(":")[0].replace("this copy", "its copy")
-
-
-def former_owners(cause: str) -> list[str]:
-    """Includes the nodes that an event `module.takes_over` without the value `former_owners` names."""
-    return cause.split()
-
-
-def waits_for_module(cause: str, module: str) -> bool:
-    """Whether an event without the value `needs` blames `module`."""
-    return f"module {module} is" in cause
-
-
-def sentences_in(text: str) -> list[str]:
-    """The sentences of a story that was stored as one text, as before 0.5.0."""
-    return text.removesuffix(".").split(". ") if text else []
-
-
-def completed_story(story: StoryData) -> StoryData:
-    """A story, with the keys that earlier releases did not store."""
-    if "sentences" in story:
-        return story
-    story = story if "present" in story else _with_present(story)
-    past = sentences_in(story["text"].removesuffix(story["present"]))
-    return {**story, "sentences": sentences_in(story["text"]), "lasting": len(past)}
-
-
-def _with_present(story: StoryData) -> StoryData:
-    text = story["text"]
-    present = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
-    left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))
-    return {
-        **story,
-        "present": present[0] if present else "",
-        "departed": left[1] if left else "",
-        "was_rebooted": left is not None and left[2] == "was rebooted",
-    }
 
 
 def is_missing_module(error: FarmError) -> bool:

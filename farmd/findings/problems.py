@@ -3,21 +3,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from farmd.base.phrases import some_of, with_node_name
+from farmd.findings.catalogue.health import SERVICE_STOPPED
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE
 from farmd.findings.finding import Severity
+from farmd.findings.serving import Serving
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ProblemData
 
 
-def merged_problems(statuses: Mapping[str, FarmStatus]) -> list[ProblemData]:
+def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Serving] = ()) -> list[ProblemData]:
     """Return the problems of all nodes, errors first. Those that differ only in their server stand once."""
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
+    for service in unserved:
+        reports = list(_behind_outage(service, reports))
     reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
     # These name their nodes, whoever reports them.
     of_peers = {
@@ -30,6 +35,28 @@ def merged_problems(statuses: Mapping[str, FarmStatus]) -> list[ProblemData]:
         step = one["next_step"].replace(server, "") if server else ""  # Two replicas may each need another command.
         equal.setdefault((text.replace(server, ""), step), []).append((node, server, one | {"text": text}))
     return [_as_one(each, len(statuses)) for each in equal.values()]
+
+
+def _behind_outage(service: Serving, reports: list[tuple[str, ProblemData]]) -> Iterator[tuple[str, ProblemData]]:
+    """Yield `reports`, with each cause of an outage once. A single node knows only that some clients are refused."""
+    own = [(node, one) for node, one in reports if one.get("module") == service.name]
+    explained = {node for node, one in own if not PEER_CANNOT_SERVE.matches(one)}
+    closed = {node: one["values"] for node, one in own if NO_LISTENER.matches(one) and "since" in one["values"]}
+    for node, one in reports:
+        values = one.get("values", {})
+        if one.get("module") != service.name or not (NO_LISTENER.matches(one) or PEER_CANNOT_SERVE.matches(one)):
+            yield node, one
+        elif service.is_stopped:
+            yield node, SERVICE_STOPPED(module=service.name).as_problem()
+        elif PEER_CANNOT_SERVE.matches(one):
+            if values["peer"] not in explained:
+                yield node, one | {"text": PEER_CANNOT_SERVE(**values | {"is_refused": False}).text}
+        elif "since" in values:
+            since = {name: each["since"] for name, each in closed.items() if each["rules"] == values["rules"]}
+            merged = NO_LISTENER_ANYWHERE(**values | {"serving": list(since), "since": max(since.values())})
+            yield node, merged.as_problem() | {"next_step": one["next_step"]}
+        else:
+            yield node, one
 
 
 def _problems_of(status: FarmStatus) -> Iterator[ProblemData]:

@@ -16,7 +16,7 @@ from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.unavailability import Unavailability
 
 if TYPE_CHECKING:
-    from farmd.model.answers import FarmStatus, MemberData, ProblemData, RuleData
+    from farmd.model.answers import FarmStatus, MemberData, MirrorData, ModuleData, ProblemData, RuleData
 
 _IN_VIEW = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED, MemberState.UNHEARD)
 
@@ -29,7 +29,11 @@ class Serving:
     nodes: Sequence[str]
     is_stopped: bool
     """People have stopped it everywhere."""
-    has_standby: bool = False
+    standbys: Sequence[str]
+    """The nodes that are ready to take it over."""
+    modules: Mapping[str, ModuleData]
+    replicas: Mapping[str, MirrorData]
+    """By node, as `modules`."""
     dead_ports: Sequence[str] = ()
     """The ports at which no node answers, if others work."""
 
@@ -40,14 +44,15 @@ def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Se
     names.update(view.get("pairs", ()), (rule["group"] for rule in view["rules"]))
     mirrors = [(node, one) for node, status in statuses.items() for one in status.get("mirrors", ())]
     for name in sorted(names.union(one["name"] for _, one in mirrors)):
+        replicas = {node: one for node, one in mirrors if one["name"] == name and one["wanted"]}
         if name in names:
-            yield _of_group(name, view, statuses)
+            yield _of_group(name, view, statuses, replicas)
         else:
-            replicas = {node: one for node, one in mirrors if one["name"] == name and one["wanted"]}
             usable = [node for node, one in replicas.items() if one["serving"]]
             # A standby speaks for a primary that was not asked.
             primaries = [node for node in usable if replicas[node]["role"] == "primary" or len(replicas) == 1]
-            yield Serving(name, primaries, not replicas, has_standby=len(usable) > 1)
+            standbys = [node for node in usable if node not in primaries and replicas[node]["in_sync"]]
+            yield Serving(name, primaries, not replicas, standbys, {}, replicas)
 
 
 def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
@@ -56,19 +61,24 @@ def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
     return "server" in values and all(values.get(key) == rule.get(key) for key in ("vip", "protocol", "port"))
 
 
-def _of_group(name: str, view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Serving:
-    modules = [one for status in statuses.values() for one in status.get("modules", ()) if one["name"] == name]
+def _of_group(
+    name: str, view: FarmStatus, statuses: Mapping[str, FarmStatus], replicas: Mapping[str, MirrorData]
+) -> Serving:
+    modules = {node: one for node, own in statuses.items() for one in own.get("modules", ()) if one["name"] == name}
+    ready = (node for node, one in modules.items() if one["state"] == "SECOND" and one["readiness"] == "Ready")
     pair = view.get("pairs", {}).get(name)
     members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
     running = [one for one in members if _runs(name, one, view, statuses.get(one["name"]))]
     rules = [rule for rule in view["rules"] if rule["group"] == name]
     dead = [rule for rule in rules if not any(_answers(rule, one, view, statuses.get(one["name"])) for one in running)]
-    is_wanted = not modules or any(one["wanted"] or one["trouble"] for one in modules)
+    is_wanted = not modules or any(one["wanted"] or one["trouble"] for one in modules.values())
     return Serving(
         name,
         nodes=[] if dead else [one["name"] for one in running],
         is_stopped=not (is_wanted or (pair and any(one["state"] in SILENT for one in members))),
-        has_standby=any(one["state"] == "SECOND" for one in modules),
+        standbys=[node for node in ready if statuses[node]["lease"]["valid"]],
+        modules=modules,
+        replicas=replicas,
         dead_ports=[] if dead == rules else list(dict.fromkeys(f"{one['ports']}/{one['protocol']}" for one in dead)),
     )
 

@@ -2,22 +2,25 @@
 """The one verdict on the cluster and each service: are clients served, and would the next failure be survived? Pure.
 
 farmctl, the console, stories, metrics and an upgrade all ask here, with the statuses of the nodes in `nodes_to_ask`.
-The same statuses give the same verdict on every node. It goes by their fields, so it holds for earlier releases too.
+The same statuses give the same verdict on every node. It goes by their fields, so it holds for release 80bd2e1d too.
 
-A risk that people have chosen, such as a drain or two nodes without a tiebreaker, is only a warning.
+A service is at risk whenever its next failure may not be survived. If only a warning stands behind that, such as a
+drain or two nodes without a tiebreaker, the cluster is still healthy: planned work and upgrades wait for health.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from farmd.base.phrases import with_node_name
+from farmd.compat.stories import completed_story
 from farmd.findings.catalogue.health import (
     CLIENTS_UNSERVED,
     MIRROR_UNUSABLE,
+    NO_TAKEOVER,
     NO_VIEW,
     NODE_GONE,
     NODE_NOT_UP,
@@ -28,20 +31,27 @@ from farmd.findings.catalogue.health import (
     SELF_GONE,
     SELF_WITHOUT_LEASE,
     SERVICE_DOWN,
+    SERVICE_STOPPED,
 )
-from farmd.findings.catalogue.members import NO_SPARE_VOTE
+from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
+from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.fates import Fate, fates, needed_voters
 from farmd.findings.finding import Finding, Severity
 from farmd.findings.problems import merged_problems
 from farmd.findings.serving import Serving, is_about_rule, serving
-from farmd.model.nodes import SILENT, MemberState, Quorum, Role
+from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.storydata import StoryData, with_sentences
 from farmd.model.unavailability import MEANINGS, Unavailability
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, MemberData, ProblemData
 
 SUMMARY_CHARACTERS = 120
+RISK_WARNINGS = (NO_TIEBREAKER, ONE_VOTER, NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED)
+"""They put a service at risk, and leave the cluster healthy."""
+_PUBLIC_KEYS = ("name", "state", "nodes", "why", "code")
 _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 
 
@@ -65,6 +75,8 @@ class ServiceVerdict:
     nodes: Sequence[str] = ()
     why: str = ""
     code: str = ""
+    if_fails: Mapping[str, Fate] = field(default_factory=dict)
+    """For each node that serves it or is ready to."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +88,20 @@ class HealthVerdict:
     services: Sequence[ServiceVerdict] = ()
     problems: Sequence[ProblemData] = ()
     """Those of all nodes, errors first."""
+    needed_voters: Sequence[str] = ()
+    """The members whose failure would stop all nodes."""
+
+    def of(self, name: str) -> ServiceVerdict:
+        """Return the verdict on a service. One that no node knows is down."""
+        return next((one for one in self.services if one.name == name), ServiceVerdict(name, ServiceState.DOWN))
+
+    def updated(self, story: StoryData) -> StoryData:
+        """Return a story without its sentence that a service has not recovered yet, if it has by now."""
+        whole = completed_story(story)
+        if whole["present"] and (self.is_healthy or story["nodes"][0] in self.of(story["about"]).nodes):
+            kept = [one for place, one in enumerate(whole["sentences"]) if place != whole["lasting"]]
+            return with_sentences({**whole, "needs_help": False}, kept)
+        return story
 
     def named(self, state: ServiceState) -> list[str]:
         """Return the names of the services in this state."""
@@ -88,12 +114,12 @@ class HealthVerdict:
 
     def as_data(self) -> dict[str, object]:
         """Its keys in a `FarmStatus`."""
-        # An earlier release undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
+        # Release f4aa1ade undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
         reasons = [{key: value for key, value in one.items() if key != "values"} for one in self.reasons]
         return {
             "healthy": self.is_healthy,
             "unhealthy_because": reasons,
-            "verdicts": [asdict(one) for one in self.services],
+            "verdicts": [{key: getattr(one, key) for key in _PUBLIC_KEYS} for one in self.services],
         }
 
     @property
@@ -130,21 +156,46 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
         return HealthVerdict(problems, problems[0]["next_step"], problems=problems)
     statuses |= {node: one for node, one in (others or {}).items() if not isinstance(one, str) and one["farm"]}
     statuses = dict(sorted(statuses.items()))
-    view = max(statuses.values(), key=lambda one: (one["lease"]["valid"], one["view"]["epoch"] if one["view"] else 0))
-    problems = merged_problems(statuses)
+    view = max(statuses.values(), key=_authority)
+    found = list(serving(view, statuses))
+    # A node without a lease may only be cut off, so its headline says no more than that.
+    unserved = [one for one in found if not one.nodes and view["lease"]["valid"]]
+    is_complete = statuses.keys() >= set(nodes_to_ask(view))  # Else the word of its peers must stand for a node.
+    problems = merged_problems(statuses, unserved if is_complete else ())
     errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
     outages = _of_all(statuses, _outages)
     risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
-    found = list(serving(view, statuses))
-    services = [_of_service(one, view, [*errors, *outages, *risks]) for one in found]
-    # A node without a lease may only be cut off, so its headline says no more than that.
-    down = [one for one in found if not (one.nodes or one.is_stopped) and view["lease"]["valid"]]
-    reasons = [SERVICE_DOWN(group=one.name, ports=one.dead_ports).as_problem() for one in down]
-    reasons += outages or errors or risks
-    return HealthVerdict(reasons, _remedy(reasons[0], problems) if reasons else "", services, problems)
+    warnings = [one for kind in RISK_WARNINGS for one in problems if kind.matches(one)]
+    voters = needed_voters(view, statuses)
+    faults = [*errors, *outages, *risks]
+    services = [_of_service(one, view, voters, faults, warnings, is_complete=is_complete) for one in found]
+    rest = outages or errors or risks
+    reasons = [
+        SERVICE_DOWN(group=one.name, ports=one.dead_ports).as_problem() for one in unserved if not one.is_stopped
+    ]
+    if is_complete:
+        stopped = {one.name for one in unserved if one.is_stopped and one.modules} & {one.get("module") for one in rest}
+        reasons += [SERVICE_STOPPED(module=name).as_problem() for name in sorted(stopped)]
+        said = {one["module"] for one in reasons}
+        rest = [one for one in rest if not (NODE_UNAVAILABLE.matches(one) and one["module"] in said)]
+    reasons += rest
+    return HealthVerdict(reasons, _remedy(reasons[0], problems) if reasons else "", services, problems, voters)
 
 
-def _of_service(service: Serving, view: FarmStatus, faults: Sequence[ProblemData]) -> ServiceVerdict:
+def _authority(status: FarmStatus) -> tuple[bool, int, bool]:
+    """Rank a status by how much its view counts. Release 80bd2e1d makes no forecast."""
+    return status["lease"]["valid"], status["view"]["epoch"] if status["view"] else 0, "if_fails" in status
+
+
+def _of_service(
+    service: Serving,
+    view: FarmStatus,
+    voters: list[str],
+    faults: Sequence[ProblemData],
+    warnings: Sequence[ProblemData],
+    *,
+    is_complete: bool,
+) -> ServiceVerdict:
     name = service.name
     if service.is_stopped and not service.nodes:
         return ServiceVerdict(name, ServiceState.STOPPED)
@@ -153,17 +204,20 @@ def _of_service(service: Serving, view: FarmStatus, faults: Sequence[ProblemData
         if "module" in fault:
             return fault["module"] == name
         if "node" in fault:  # A node that is away matters only if no other is spare.
-            lacks_vote = any(one["quorum"] == Quorum.LOST for one in view.get("if_fails", {}).values())
-            return lacks_vote or len(service.nodes) + service.has_standby < 2
+            return bool(voters) or len(service.nodes) + len(service.standbys) < 2
         if probed := {rule["group"] for rule in view["rules"] if is_about_rule(fault, rule)}:
             return name in probed
         return not (SYNC_LOCAL_CHANGE.matches(fault) and name in view.get("pairs", ()))
 
-    cause = min(filter(is_affected, faults), key=lambda one: "module" not in one, default=None)
-    if cause is None:
-        return ServiceVerdict(name, ServiceState.SERVED if service.nodes else ServiceState.DOWN, service.nodes)
-    state = ServiceState.AT_RISK if service.nodes else ServiceState.DOWN
-    return ServiceVerdict(name, state, service.nodes, cause["text"], cause.get("code", ""))
+    causes = sorted(filter(is_affected, faults), key=lambda one: "module" not in one)
+    if_fails = fates(service, view, voters, has_fault=any("node" not in one for one in causes))
+    if service.nodes:
+        causes += filter(is_affected, warnings)
+        fatal = (node for node, fate in if_fails.items() if is_complete and not fate.goes_on)
+        causes += (NO_TAKEOVER(peer=node, group=name).as_problem() for node in fatal)
+    state = ServiceState.DOWN if not service.nodes else ServiceState.AT_RISK if causes else ServiceState.SERVED
+    why, code = (causes[0]["text"], causes[0].get("code", "")) if causes else ("", "")
+    return ServiceVerdict(name, state, service.nodes, why, code, if_fails)
 
 
 def is_explained(status: FarmStatus) -> bool:

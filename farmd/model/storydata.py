@@ -84,11 +84,6 @@ def text_of(sentences: Sequence[str]) -> str:
     return " ".join(f"{one}." for one in sentences)
 
 
-def past_of(story: StoryData) -> str:
-    """Its text without the end `present`."""
-    return text_of(story["sentences"][: story["lasting"]])
-
-
 def with_sentences(story: StoryData, lasting: Sequence[str], present: Sequence[str] = ()) -> StoryData:
     """`story` with another text."""
     sentences, end = [*lasting, *present], f" {text_of(present)}" if present else ""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from farmd.findings.legacy import former_owners, sentences_in
+from farmd.compat.stories import former_owners, sentences_in
 from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.stories.moments import Moment
 
@@ -109,7 +109,7 @@ class Draft:
 
     @classmethod
     def restored(cls, stored: Mapping[str, Any]) -> Draft:
-        """From the JSON of `asdict`, also that of an earlier release. Raises LookupError and TypeError."""
+        """From the JSON of `asdict`, also that of release 80bd2e1d. Raises LookupError and TypeError."""
         known = stored.get("known", ())
         fields: dict[str, Any] = {**stored, "nodes": tuple(stored["nodes"])}
         fields["known"] = tuple(sentences_in(known) if isinstance(known, str) else known)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from farmd.compat.stories import cause_of_refusal
 from farmd.findings.catalogue.roles import (
     BOTH_REPLICAS_NEW,
     REPLICA_DIFFERS,
@@ -13,9 +14,8 @@ from farmd.findings.catalogue.roles import (
     REPLICA_STALE,
     REPLICAS_DIVERGED,
 )
-from farmd.findings.legacy import cause_of_refusal, is_refused_takeover
 from farmd.model.events import MirrorEventType, ModuleEventType
-from farmd.stories.book import UNSERVED_MS, Draft
+from farmd.stories.book import Draft
 from farmd.stories.moments import Moment
 
 _REFUSALS = {
@@ -34,23 +34,6 @@ def has_caught_up(draft: Draft, moments: Sequence[Moment]) -> bool:
     own = [one for one in moments if one.node == draft.nodes[0] and draft.module in (one.module, one.mirror)]
     since_ms = max([draft.began_ms, *(one.at_ms for one in own if one.kind == ModuleEventType.REFUSED)])
     return any(one.kind == MirrorEventType.SECONDARY and one.at_ms >= since_ms for one in own)
-
-
-def not_taken_over(moments: Sequence[Moment]) -> list[str]:
-    """The mirrors that have lost their primary, and got no other without a person.
-
-    `moments` are those of the nodes that are left.
-    """
-    lost = {one.mirror for one in moments if one.kind == MirrorEventType.NO_PRIMARY}
-    lost |= {one.module for one in moments if one.kind == ModuleEventType.REFUSED and _is_of_promotion(one)}
-    # Of all takeovers, only that of a mirror module says for how long nobody was primary.
-    lost |= {one.module for one in moments if one.kind == ModuleEventType.TAKES_OVER and UNSERVED_MS in one.data}
-    by_hand = {one.module for one in moments if one.kind == ModuleEventType.PRIM_REQUESTED}
-    return sorted(lost - ({one.mirror for one in moments if one.kind == MirrorEventType.PRIMARY} - by_hand))
-
-
-def _is_of_promotion(refusal: Moment) -> bool:
-    return refusal.data["verb"] == "promote" if "verb" in refusal.data else is_refused_takeover(refusal.text)
 
 
 def why_refused(refusal: Moment) -> str:

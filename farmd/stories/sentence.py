@@ -3,15 +3,16 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
-from farmd.findings.legacy import completed_story, former_owners, waits_for_module
+from farmd.compat.stories import completed_story, former_owners, waits_for_module
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
 from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
-from farmd.stories.copies import accepted_loss, has_caught_up, not_taken_over, why_refused
+from farmd.stories.copies import accepted_loss, has_caught_up, why_refused
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
 
@@ -60,7 +61,7 @@ class StoryText:
 def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time. The services `down` have no node."""
     if draft.module:
-        story = _takeover(draft, moments) if draft.kind == ModuleEventType.TAKES_OVER else _module(draft, moments)
+        story = _takeover(draft, moments) if draft.kind == ModuleEventType.TAKES_OVER else _module(draft, moments, down)
         more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
         if story.present:
             return replace(story, present=story.present + more)
@@ -68,7 +69,7 @@ def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -
     # The events of a node that was removed since have no name any more.
     if EventType.MEMBER_FAILED in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
         return _lost_nodes(draft, moments, down)
-    return _host(draft, moments)
+    return _host(draft, moments, down)
 
 
 def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
@@ -134,7 +135,7 @@ _BACK = (*_FOUND, ModuleEventType.SHARE, EventType.SHARE_TAKEN)
 _FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.FAILED)
 
 
-def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     node = draft.nodes[0]
     own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
     kinds = {one.kind for one in own}
@@ -153,7 +154,7 @@ def _module(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     if ModuleEventType.HANDS_OVER in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
-    moved, waited_ms = _elsewhere(draft, moments, [draft.module])
+    moved, waited_ms = _elsewhere(draft, moments, {draft.module}.difference(down))
     share = next((one for one in reversed(own) if one.kind == ModuleEventType.SHARE), None)
     story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
     if share is not None and share.serves:
@@ -230,7 +231,9 @@ def _gravest(causes: Sequence[Moment]) -> Moment | None:
 def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[Sentences, int | None]:
     """Whether other nodes took the clients of `groups` over, and how soon."""
     node, left_ms = draft.nodes[0], draft.began_ms
-    about = [one for one in moments if (one.member or one.node) == node and one.data.get("group", one.module) in groups]
+    of_groups = [one for one in moments if one.data.get("group", one.module) in groups]
+    about = [one for one in of_groups if (one.member or one.node) == node]
+    losses = [one for one in of_groups if one.kind in _LEAVING and not one.serves and one.at_ms >= draft.began_ms]
     for i, one in enumerate(about):
         if one.kind in _LEAVING and not one.serves:
             left_ms = max(one.at_ms, draft.began_ms)
@@ -239,6 +242,9 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
             # If the node gets its clients back before it is healthy, the other nodes could not serve them either.
             ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
             is_served = ends is None or ends.kind != EventType.SHARE_TAKEN
+            # A fault that hits all nodes is noticed by one of them first.
+            until_ms = min(one.at_ms + _TAKEN_MS, ends.at_ms if ends else math.inf)
+            is_served &= not {each.node for each in losses if each.at_ms < until_ms}.issuperset(one.data["to"])
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
                 return (f"{listed(one.data['to'])} served its clients after {span(waited_ms)}",), max(waited_ms, 0)
     return (), None
@@ -370,20 +376,21 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) ->
     cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
     knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == EventType.CLIENTS_ANSWERED)
     cause = _why_lost(draft, moments)
-    stranded = (f"No other server took {listed(left)} over by itself",) if (left := not_taken_over(others)) else ()
-    dead = [name for name in down if name not in left]
-    first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
     # A takeover that is under way has a story of its own, which says how it ends.
-    needs_help = bool(set(down) - {one.module for one in others if one.kind == ModuleEventType.TAKES_OVER})
+    last = {one.module: one.kind for one in others if one.kind in (ModuleEventType.TAKES_OVER, ModuleEventType.REFUSED)}
+    moving = [name for name in down if last.get(name) == ModuleEventType.TAKES_OVER]
+    dead = [name for name in down if name not in moving]
+    first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
+    pending = (f"Another server began to take {listed(moving)} over",) if moving else ()
     if not done:  # The node that took the clients over may not have reported yet.
-        return StoryText(cause, (first, *stranded), needs_help=needs_help)
+        return StoryText(cause, (first, *pending), needs_help=bool(dead))
     slowest = max(done, key=lambda one: one.failover_ms)
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
     takers = listed(sorted({one.node for one in done}))
-    if stranded or dead:
+    if down:
         rest = f"Any other service went to {takers} after {span(waited_ms)}"
-        return StoryText(cause, (first, *stranded, rest), needs_help=needs_help)
+        return StoryText(cause, (first, *pending, rest), needs_help=bool(dead))
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
     said = [f"{cause}, so {takers} took {clients} over after {span(waited_ms)}"]
     if cut:
@@ -440,7 +447,7 @@ _CONFESSIONS = {
 # -- this node itself -------------------------------------------------------------------------------------------------
 
 
-def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+def _host(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Nobody was lost, but this node was not as it should be."""
     node = draft.nodes[0]
     own = [one for one in moments if one.node == node and not one.module and one.at_ms >= draft.began_ms]
@@ -455,20 +462,20 @@ def _host(draft: Draft, moments: Sequence[Moment]) -> StoryText:
         story = StoryText(cause, (f"{cause}, so it served nobody{lasted}",), needs_help=back is None)
         return story if command is None else _ending(story, f"Then {command.text}")
     if draft.kind in _MISSED:
-        return _service(draft, own, moments)
+        return _service(draft, own, moments, down)
     cause = next((one.text for one in own if one.kind == draft.kind), "something changed")
     return StoryText(
         cause, (f"{node}: {cause}",), needs_help=EventType.HOST_TROUBLE in kinds and EventType.HOST_MENDED not in kinds
     )
 
 
-def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment]) -> StoryText:
+def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """An application that is not a module was gone on this node."""
     missed = {str(one.data["rule"]): str(one.data.get("group")) for one in own if one.kind in _MISSED}
     # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
     found = {one.data["rule"]: one.data.get("gone_ms", one.at_ms - draft.began_ms) for one in own if one.kind in _FOUND}
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
-    moved, waited_ms = _elsewhere(draft, moments, missed.values())
+    moved, waited_ms = _elsewhere(draft, moments, set(missed.values()).difference(down))
     lacking = missed.keys() - found.keys()
     story = StoryText(cause, (cause, *moved), waited_ms)
     # `moments_of` gives a group only to rules that the configuration still has.

@@ -152,7 +152,7 @@ def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_th
     must(lab, database.other(primary), "farmctl switchover db")
     Farm(lab).wait("the returned node commits", lambda: runs_of_postgresql(commits) == 3, seconds=90)
     wait_healthy(lab)
-    assert set(verdicts(lab, "node3").values()) == {"served"}
+    Farm(lab).wait("nothing is at risk", lambda: set(verdicts(lab, "node3").values()) == {"served"}, seconds=30)
 
 
 def test_a_floating_vip_leaves_a_node_whose_check_fails_and_comes_back(lab):

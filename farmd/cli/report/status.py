@@ -16,10 +16,8 @@ from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells,
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
-from farmd.findings.legacy import completed_story
 from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import Role
-from farmd.model.storydata import past_of
 from farmd.operations.pairs import modules_of
 from farmd.operations.progress import Progress, Steps, wait
 
@@ -80,7 +78,7 @@ def status(
 
     The cluster is healthy when clients are served, and the next failure would be survived. So every node is up or
     drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as two
-    nodes without a tiebreaker, is only a warning.
+    nodes without a tiebreaker, shows its services as at-risk, but leaves the cluster healthy.
 
     Each service is served, at-risk, down, or stopped by a person. It is down if no node answers at one of its ports.
 
@@ -135,7 +133,7 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     blocks = [_headline(answer, style, health), _problems(health.problems, style), unasked]
     blocks += [_services(health, style) if status["farm"] else "", _modules(answer, said or {}, style)]
     if status["farm"] and not is_explained(status):
-        blocks += [_facts(status, now), _members(status, now, style), _groups(status), _moved_away(status)]
+        blocks += [_facts(status, now, health), _members(status, now, style), _groups(status), _moved_away(status)]
     if status["rules"]:
         head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
         rows = [
@@ -191,7 +189,7 @@ def _problems(problems: Sequence[ProblemData], style: Style) -> str:
     return "\n".join(lines)
 
 
-def _facts(status: FarmStatus, now: str) -> str:
+def _facts(status: FarmStatus, now: str, health: HealthVerdict) -> str:
     view, lease = status["view"], status["lease"]
     if view is None:
         seen = "none yet"
@@ -212,7 +210,7 @@ def _facts(status: FarmStatus, now: str) -> str:
         ("VIPs", ", ".join(status["vips"])),
         ("filter", "none: a load balancer outside decides, by the health URLs" if outside else ""),
         ("health", status.get("health", "")),
-        ("story", _story(status, now)),
+        ("story", _story(status, now, health)),
     ]
     for attached in status["filter"]:
         how = f"{attached['interface']} {attached['mode']}"
@@ -228,13 +226,11 @@ def _voters(status: FarmStatus) -> str:
     return ", ".join(names) if len(names) < len(status["members"]) else ""
 
 
-def _story(status: FarmStatus, now: str) -> str:
+def _story(status: FarmStatus, now: str, health: HealthVerdict) -> str:
     """The last failover."""
     if not (stories := status.get("stories", [])):
         return ""
-    text = stories[-1]["text"]
-    if not status["problems"]:  # The problem that the story mentions has ended since.
-        text = past_of(completed_story(stories[-1]))
+    text = health.updated(stories[-1])["text"]
     return f"{age(stories[-1]['at'], now)} ago: {text} (farmctl story {stories[-1]['id']})"
 
 

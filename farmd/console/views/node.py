@@ -5,12 +5,20 @@ from __future__ import annotations
 
 from typing import Any
 
-from farmd.console.fates import at_risk, fates
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.console.views.board import Slab, Statement, services, slabs, state_of
 from farmd.console.views.copies import pairs
-from farmd.console.views.overview import after_a_loss, no_spare_vote, node_href, titles, to_repair, without_quorum
+from farmd.console.views.overview import (
+    after_a_loss,
+    at_risk,
+    fate_text,
+    no_spare_vote,
+    node_href,
+    titles,
+    to_repair,
+    without_quorum,
+)
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.nodes import MemberState, Role
@@ -65,7 +73,7 @@ def _taken_over(seen: Seen) -> Statement:
 
 def _is_needed(seen: Seen, member: MemberData) -> bool:
     """Whether the other servers would have too few votes without it."""
-    return seen.needs_vote_of(member) and any(one != member for one in seen.living)
+    return member["name"] in seen.health.needed_voters and any(one != member for one in seen.living)
 
 
 def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
@@ -76,7 +84,7 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
     others = [one["name"] for one in seen.living if one != member and one["state"] == MemberState.UP]
     if not others:
         return Statement("copies1", "warn", say("nodepage.if_fails_none"))
-    if names := at_risk(seen).get(member["name"]):
+    if names := at_risk(seen, member["name"]):
         says = say("nodepage.if_fails_some", services=some(names))
         return Statement("copies1", "warn", says, say("nodepage.if_fails_some_detail"))
     if len(others) == 1:
@@ -120,8 +128,8 @@ def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
     for service in services(seen):
         slab: Slab = slabs(seen, service)[place]
         if slab.word:
-            fate = fates(seen, service).get(member["name"])
-            found.append({"service": service, "slab": slab, "fails": "" if fate is None else fate.says})
+            fate = fate_text(seen.health.of(service.name), member["name"])
+            found.append({"service": service, "slab": slab, "fails": fate})
     return found
 
 

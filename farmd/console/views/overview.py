@@ -8,12 +8,11 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.phrases import with_node_name
-from farmd.console.fates import at_risk
 from farmd.console.seen import GONE, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.copies import CopyPair, pairs
-from farmd.findings.verdict import ServiceState
+from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import MemberState, Role
 
@@ -56,6 +55,18 @@ def titles(seen: Seen, state: ServiceState) -> list[str]:
     return [one.title for one in services(seen) if one.name in seen.health.named(state)]
 
 
+def at_risk(seen: Seen, node: str) -> list[str]:
+    """Return the titles of the services that the failure of `node` may stop."""
+    fates = ((one.title, seen.health.of(one.name).if_fails.get(node)) for one in services(seen))
+    return [title for title, fate in fates if fate and not fate.goes_on]
+
+
+def fate_text(health: ServiceVerdict, node: str) -> str:
+    """Say what the failure of `node` does to a service; "" if that node neither serves it nor is ready to."""
+    other = next((one for one in health.if_fails if one != node), "")
+    return say(f"nodepage.{health.if_fails[node]}", node=other) if node in health.if_fails else ""
+
+
 def _who_serves(seen: Seen) -> Statement:
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return without_quorum(seen)
@@ -73,11 +84,13 @@ def _who_serves(seen: Seen) -> Statement:
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "warn", say("overview.still_running"), detail)
+    risky = titles(seen, ServiceState.AT_RISK)
     if not seen.health.is_healthy:
-        risky = titles(seen, ServiceState.AT_RISK)
         says = say("overview.risky", names=some(risky)) if risky else say("overview.running")
         return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
-    return Statement("served", "good", say("overview.running"), detail)
+    if risky:
+        detail += f" {say('overview.risky', names=some(risky))}."
+    return Statement("served", "warn" if risky else "good", say("overview.running"), detail)
 
 
 def without_quorum(seen: Seen) -> Statement:
@@ -160,9 +173,10 @@ def _may_one_fail(seen: Seen) -> Statement:
     """The second answer of a cluster without mirrors."""
     living = seen.living
     if seen.may_lose_one:
-        for node, names in at_risk(seen).items():
-            says = say("overview.at_risk", node=node, services=some(names))
-            return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
+        for node in (member["name"] for member in living):
+            if names := at_risk(seen, node):
+                says = say("overview.at_risk", node=node, services=some(names))
+                return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
         if cause := next((one.why for one in seen.health.services if one.why), ""):
             return Statement("copies1", "warn", say("overview.no_promise"), ended(seen.sentence(cause)))
         return Statement("copies2", "good", say("overview.any_may_fail"), say("overview.any_may_fail_detail"))

@@ -6,14 +6,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from farmd.console.fates import fates
 from farmd.console.seen import GONE, Seen, share
 from farmd.console.texts import ended, moment, say, some
 from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.copies import CopyPair, mirrors, pair, progress
-from farmd.console.views.overview import doubt, lagging, no_spare_vote, to_repair, urgent
+from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
@@ -29,7 +28,7 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
-    health = next(one for one in seen.health.services if one.name == service.name)
+    health = seen.health.of(service.name)
     return [_who(seen, health, cells), _data(seen, service), _next(seen, service, health)]
 
 
@@ -102,13 +101,11 @@ def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
         return say("data.catches_up_detail")
     if service.kind is ServiceKind.MIRROR:
         return say("module.by_hand")
-    known = fates(seen, service)
-    for node, fate in known.items():
+    health = seen.health.of(service.name)
+    for node, fate in health.if_fails.items():
         if not fate.goes_on:
-            return say("module.at_risk", node=node, fate=fate.says)
-    cells = zip(seen.nodes, slabs(seen, service), strict=True)
-    serving = [one["name"] for one, cell in cells if cell.state == "serves"]
-    if not serving:
+            return say("module.at_risk", node=node, fate=fate_text(health, node))
+    if not (serving := health.nodes):
         return ""
     if copies is not None:
         return say("module.rehearse", module=service.name)

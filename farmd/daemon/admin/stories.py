@@ -9,7 +9,6 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
-from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
 from typing import Any, cast
@@ -18,8 +17,10 @@ from urllib.parse import quote
 from starlette.requests import Request
 
 from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.client import Answer
+from farmd.compat.stories import completed_story
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
@@ -32,10 +33,9 @@ from farmd.findings.catalogue.admin import (
     NOTIFY_NOT_CONFIGURED,
 )
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
-from farmd.findings.legacy import completed_story
-from farmd.findings.verdict import ServiceState, nodes_to_ask, verdict
+from farmd.findings.verdict import HealthVerdict, ServiceState, nodes_to_ask, verdict
 from farmd.host.processes import up_since_ms
-from farmd.model.answers import EventData, Operation, TestimonyData
+from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
 from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import BudgetPart, StoryData, StoryList, with_sentences
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
@@ -193,22 +193,32 @@ class Stories(Controller):
         moments.sort(key=lambda one: one.at_ms)
         return moments, {me, *answers}
 
-    async def _verdict(self) -> tuple[list[str], str]:
-        """Return the services that are down, and the cluster's verdict in words."""
-        answers = await self._nodes.call_all("GET", "/v1/status", within_s=_ANSWER_S)
-        statuses = {name: one.data for name, one in answers.items() if isinstance(one, Answer)}
-        if (own := statuses.get(self._config.me.name)) is None:
-            return [], ""
-        health = verdict(own, {node: statuses.get(node, "") for node in nodes_to_ask(own)})
-        return health.named(ServiceState.DOWN), "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+    async def _verdict(self, *, ask: bool = True) -> HealthVerdict | None:
+        """Return the cluster's verdict; None if this node has no status. Without `ask` no other node is asked."""
+        if isinstance(own := await self._status_of(self._config.me.name), str):
+            return None
+        nodes = nodes_to_ask(own) if ask else []
+        return verdict(own, dict(zip(nodes, await asyncio.gather(*map(self._status_of, nodes)), strict=True)))
+
+    async def _status_of(self, node: str) -> FarmStatus | str:
+        try:
+            return cast(FarmStatus, (await self._nodes.call(node, "GET", "/v1/status", within_s=_ANSWER_S)).data)
+        except FarmError as error:
+            return error.cause
+
+    async def _updated(self, stories: list[StoryData]) -> list[StoryData]:
+        """Return the stories as they read now: a service may have recovered after its story was over."""
+        is_open = any(one["is_over"] and one["needs_help"] for one in stories)
+        health = await self._verdict() if is_open else None
+        return [health.updated(one) if health and one["is_over"] else one for one in stories]
 
     async def _compose(self, draft: Draft, *, ask: bool = True, earlier: StoryData | None = None) -> StoryData:
         """Compose a story. One that replaces an `earlier` one keeps the verdict of that time."""
-        if ask and earlier is None:  # Both at once, because both may wait for a dead node.
-            (moments, heard), (down, words) = await asyncio.gather(self._gather(draft, ask=ask), self._verdict())
-        else:
-            moments, heard = await self._gather(draft, ask=ask)
-            down, words = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
+        down, words = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
+        if health := None if earlier else await self._verdict(ask=ask):
+            down = health.named(ServiceState.DOWN)
+            words = "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+        moments, heard = await self._gather(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
         said = compose(draft, moments, down)
@@ -238,7 +248,8 @@ class Stories(Controller):
             departed="" if said.departure is None else said.departure.node,
             was_rebooted=said.departure is not None and said.departure.was_rebooted,
         )
-        return with_sentences(story, said.lasting, said.present)
+        story = with_sentences(story, said.lasting, said.present)
+        return health.updated(story) if health and draft.is_over else story
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
         """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
@@ -320,7 +331,7 @@ class Stories(Controller):
         going_on = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
         stories = [*(one for one in self._kept() if one["id"] not in going_on), *going_on.values()]
         if not query.number("here", int, 0):
-            stories = await self._all(stories)
+            stories = await self._updated(await self._all(stories))
         return StoryList(stories=[_brief(one) for one in sorted(stories, key=lambda one: one["at"])])
 
     async def _show(self, request: Request) -> StoryData:
@@ -330,7 +341,7 @@ class Stories(Controller):
                 return await self._compose(draft)
         for story in self._newest_first():
             if story["id"] == wanted:
-                return story
+                return (await self._updated([story]))[0]
         author = wanted.rpartition("-")[0]
         if author in self._nodes.others:
             return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(wanted)}")).data)
@@ -355,7 +366,7 @@ class Stories(Controller):
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
-        since, until = (utc_text(datetime.fromtimestamp(at_ms / 1000, UTC)) for at_ms in (since_ms, until_ms))
+        since, until = (utc_text(utc_of_ms(at_ms)) for at_ms in (since_ms, until_ms))
         # Stories take each node that has events of a module for a node that ran it.
         return [one for one in self._daemon.events.during(since, until) if one["type"] != ModuleEventType.STANDBY]
 

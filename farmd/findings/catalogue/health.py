@@ -31,6 +31,18 @@ NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no server can serve all of gr
 SERVICE_AT_RISK = warning(
     "service-at-risk", "service {group} is at risk: {why}", "See `farmctl status`", runbook="node-unhealthy"
 )
+NO_TAKEOVER = warning(
+    "no-takeover",
+    "if {peer} fails, no other node is sure to keep {group} running",
+    "See `farmctl status`: a second node must serve it, or be ready to take it over by itself",
+    runbook="node-unhealthy",
+)
+SERVICE_STOPPED = error(
+    "service-stopped",
+    "service {module} is stopped on all its nodes",
+    "Run `farmctl module start {module}` on each of them, or `farmctl module remove {module}`",
+    runbook="vip-silent",
+)
 SERVICE_DOWN = error(
     "service-down",
     "service {group} is down{ports:? at {ports}}",

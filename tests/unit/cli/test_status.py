@@ -81,6 +81,8 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
 def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> None:
     story = {
         "id": "a1",
+        "about": "node3",
+        "nodes": ["node3"],
         "at": NOW,
         "text": "nothing on node3 listened on web. It is not healthy yet: see `farmctl status`.",
     }

@@ -3,9 +3,10 @@
 
 import pytest
 
-from farmd.findings.catalogue.members import NO_SPARE_VOTE
+from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER
+from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
-from farmd.findings.catalogue.traffic import NO_LISTENER_ANYWHERE
+from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE
 from farmd.findings.verdict import nodes_to_ask, verdict
 from farmd.model.nodes import Quorum
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
@@ -88,3 +89,42 @@ def test_a_restart_of_farmd_is_no_outage():
     assert verdict(cluster.said["node1"], {"node2": "it restarts"}).is_healthy
     cluster.have("node2", "shopdb", "mirror", "PRIM", "Ready", serving=False)
     assert judge(cluster)[1] == {}
+
+
+@pytest.mark.parametrize(
+    ("wanted", "state", "code"), [(True, "down", "no-listener"), (False, "stopped", "service-stopped")]
+)
+def test_a_service_that_runs_nowhere_is_one_problem(wanted, state, code):
+    cluster = Cluster()
+    refused = {"group": "website", "is_refused": True}
+    for second, (node, status) in enumerate(cluster.said.items()):
+        cluster.have(node, "website", "farm", "STOP", "NotReady", wanted=wanted)
+        found = [PEER_CANNOT_SERVE(peer=peer, why="it is ill", **refused) for peer in NODES if peer != node]
+        found.append(NO_LISTENER(rules="website", since=f"03:12:0{second}", **refused))
+        status["problems"] = [one.as_problem() for one in found]
+        for member in status["members"]:
+            member["groups"][0]["hindrance"] = "not-well"
+    health, states = judge(cluster)
+    assert states == {"website": state}
+    assert [one["code"] for one in (*health.reasons, *health.problems)] == [f"service-{state}", code]
+
+
+@pytest.mark.parametrize("warning", [NO_TIEBREAKER(), STANDBY_TEST_FAILED(module="shopdb", result="shopdb failed")])
+def test_a_warning_puts_a_service_at_risk_in_a_healthy_cluster(warning):
+    cluster = Cluster()
+    cluster.said["node1"]["problems"] = [warning.as_problem()]
+    health, states = judge(cluster)
+    assert (health.is_healthy, states["shopdb"], health.of("shopdb").code) == (True, "at-risk", warning.kind.code)
+
+
+def test_drains_that_leave_one_node_are_a_risk_in_a_healthy_cluster():
+    cluster = Cluster()
+    for status in cluster.said.values():
+        for member in status["members"][1:]:
+            member["state"] = "drained"
+    health, _ = judge(cluster)
+    assert (health.is_healthy, health.of("website").code) == (True, "no-takeover")
+
+
+def test_a_standby_that_was_not_asked_is_no_risk():
+    assert verdict(Cluster().said["node2"]).of("shopdb").state == "served"

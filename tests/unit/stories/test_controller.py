@@ -10,14 +10,14 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 from starlette.requests import Request
 
+from farmd.base.errors import FarmError
 from farmd.client import Answer
 from farmd.config.farm.values import Notify
 from farmd.daemon.admin import stories
-from farmd.findings.legacy import completed_story
-from farmd.model.storydata import past_of
+from farmd.findings.verdict import HealthVerdict
 from farmd.stories.moments import utc_ms
 from tests.unit import farms
-from tests.unit.console.stage import Cluster, unsafe
+from tests.unit.console.stage import NODES, Cluster, close_website, unsafe
 from tests.unit.stories.events import KILLED, event, hear
 
 ZERO_MS = utc_ms(event(0, 0, "")["at"])
@@ -38,11 +38,17 @@ class Node:
         self.folder = self.config.state_dir / "stories"
         self.folder.mkdir(parents=True)
         self.events, self.sent, self.now_ms, self.booted_ms = [], [], ZERO_MS, 0
-        self.peers = MagicMock(call_all=AsyncMock(return_value={}))
+        self.statuses = {}
+        self.peers = MagicMock(call_all=AsyncMock(return_value={}), call=self.status_of)
         monkeypatch.setattr(stories, "time", SimpleNamespace(time_ns=lambda: self.now_ms * 10**6))
         monkeypatch.setattr(stories, "up_since_ms", lambda: self.booted_ms)
         monkeypatch.setattr(stories, "send", lambda _, __, story: self.sent.append(story["text"]) or ())
         self.controller = self.new_controller()
+
+    async def status_of(self, node, *_, **__):
+        if node not in self.statuses:
+            raise FarmError(node, "it does not answer", "")
+        return SimpleNamespace(data=self.statuses[node])
 
     def new_controller(self):
         log = SimpleNamespace(
@@ -185,11 +191,11 @@ def test_a_stored_story_reads_the_same_until_a_power_cut_makes_it_past(node, end
     stored = node.store(text=f"{past} {end}", is_over=False, **keys)
 
     assert node.story("node1-7") == stored
-    assert past_of(completed_story(stored)) == past
+    assert HealthVerdict().updated(stored)["text"] == past
     node.booted_ms = ZERO_MS + 60_000
     story = node.story("node1-7")
     assert (story["text"], story["is_over"]) == (f"{past} That was before node1 last started.", True)
-    assert past_of(story) == story["text"]
+    assert not story["present"]
 
 
 def test_a_node_that_becomes_a_standby_is_in_no_story(node):
@@ -239,16 +245,25 @@ def test_a_later_reboot_does_not_rewrite_a_story(node, went, came, has_gone_agai
     assert (node.story("node1-1") == stored) is has_gone_again
 
 
+def test_a_story_needs_no_help_once_its_service_has_recovered(node):
+    node.store(about="website", text=ILL, needs_help=True)
+    close_website(cluster := Cluster(), *NODES)
+    node.statuses = cluster.said
+    assert node.story("node1-7")["text"] == ILL
+    node.statuses = Cluster().said
+    for story in (node.story("node1-7"), *node.get("/v1/stories")["stories"]):
+        assert (story["sentences"][-1], story["needs_help"]) == ("It said no", False)
+
+
 def test_no_takeover_is_reported_while_the_database_runs_nowhere(node):
     unsafe(cluster := Cluster())
-    statuses = {name: MagicMock(spec=Answer, data=one) for name, one in cluster.said.items()}
-    node.peers.call_all.side_effect = lambda _, path, **__: statuses if path == "/v1/status" else {}
+    node.statuses = cluster.said
     done = event(8, 10, "failover.done", detect_ns=5 * 10**8, agree_ns=0, program_ns=0)
 
     node.step(5000, event(7, 0, "member.failed", member=1), done)
 
     assert node.sent[0].startswith("node2 fell silent, and nobody served shopdb afterwards. Any other service went")
-    statuses.clear()
+    node.statuses = Cluster().said
     node.step(20_000, event(9, 20_000, "member.joined", member=1))
     story = node.story("node1-7")
     assert (story["text"], story["needs_help"]) == (node.sent[0], True), "the node's return does not change the past"

@@ -681,24 +681,6 @@ def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
     assert not list(book.due(utc_ms(late[0]["at"]) + QUIET_MS - 1)), "what the new farmd does about it is still to come"
 
 
-@pytest.mark.parametrize(
-    "waits",
-    [
-        event(20, 1200, "module.refused", "db cannot take over: this copy is stale", module="db"),
-        event(20, 1200, "mirror.no-primary", mirror="db"),
-    ],
-)
-def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits(waits: EventData) -> None:
-    book, moments = hear("node2", [*lost(0, cut=1), waits])
-    assert compose(book.drafts[0], moments).text.startswith(
-        "node1 fell silent. No other server took db over by itself."
-    )
-    moments += moments_of("node2", [event(21, 1300, "mirror.primary", mirror="db")], NAMES)
-    assert "took its clients over" in compose(book.drafts[0], moments).text
-    moments += moments_of("node2", [event(22, 1301, "module.prim_requested", module="db")], NAMES)
-    assert "No other server took db over by itself" in compose(book.drafts[0], moments).text
-
-
 def test_the_story_of_a_node_that_has_become_the_standby_awaits_no_start() -> None:
     book, _ = hear("node1", [event(1, 0, "module.wait", module="db"), event(2, 900, "module.standby", module="db")])
     assert [draft.awaits for draft in book.drafts] == [""]
@@ -709,3 +691,19 @@ def test_a_takeover_right_after_a_standby_drill_has_a_story_of_its_own() -> None
     for number, kind in enumerate(kinds):
         book.hear(number, Moment("node2", number, kind, "", {"module": "db"}))
     assert [draft.kind for draft in book.drafts] == kinds
+
+
+def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits() -> None:
+    book, moments = hear("node2", [*lost(0, cut=1), event(20, 1100, "module.takes_over", module="db")])
+    assert "Another server began to take db over" in compose(book.drafts[0], moments, ["db"]).text
+    moments += moments_of("node2", [event(21, 1200, "module.refused", module="db")], NAMES)
+    assert "nobody served db afterwards" in compose(book.drafts[0], moments, ["db"]).text
+
+
+def test_no_node_is_said_to_take_clients_that_it_cannot_serve() -> None:
+    book, moments = hear("node1", KILLED)
+    assert "served its clients" in compose(book.drafts[0], moments).text
+    assert "served its clients" not in compose(book.drafts[0], moments, ["web"]).text
+    for node in ("node2", "node3"):
+        moments.append(Moment(node, moments[0].at_ms + 50, "service.lost", "", {"group": "web"}))
+    assert "served its clients" not in compose(book.drafts[0], moments).text

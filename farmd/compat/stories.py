@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads the stories and events that release 80bd2e1d has stored, which have sentences instead of values."""
+
+import re
+
+from farmd.model.storydata import StoryData
+
+
+def cause_of_refusal(text: str) -> str:
+    """For a story, the cause of an event `module.refused` without a code: without the details after a colon."""
+    return text.partition(": ")[2].partition(":")[0].replace("this copy", "its copy")
+
+
+def former_owners(cause: str) -> list[str]:
+    """Includes the nodes that an event `module.takes_over` without the value `former_owners` names."""
+    return cause.split()
+
+
+def waits_for_module(cause: str, module: str) -> bool:
+    """Whether an event without the value `needs` blames `module`."""
+    return f"module {module} is" in cause
+
+
+def sentences_in(text: str) -> list[str]:
+    """The sentences of a story that was stored as one text."""
+    return text.removesuffix(".").split(". ") if text else []
+
+
+def completed_story(story: StoryData) -> StoryData:
+    """Return a story with the keys that release 80bd2e1d did not store."""
+    if "sentences" in story:
+        return story
+    text = story["text"]
+    found = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
+    present = found[0] if found else ""
+    left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))
+    return {
+        **story,
+        "sentences": sentences_in(text),
+        "lasting": len(sentences_in(text.removesuffix(present))),
+        "present": present,
+        "departed": left[1] if left else "",
+        "was_rebooted": left is not None and left[2] == "was rebooted",
+    }

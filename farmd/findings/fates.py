@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Predicts what becomes of a service if one more node fails. Pure.
+
+Each status has a forecast of quorum and clients. Whether a module would move is known only to its own nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum, auto
+from typing import TYPE_CHECKING
+
+from farmd.findings.serving import Serving
+from farmd.model.nodes import SILENT, MemberState, Quorum, Role
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, ModuleData
+
+
+class Fate(StrEnum):
+    """What the failure of one node does to a service."""
+
+    NO_CHANGE = auto()
+    OTHERS_TAKE = auto()
+    OTHER_RUNS = auto()
+    STANDBY_TAKES = auto()
+    STAYS_ALONE = auto()
+    QUORUM_LOST = auto()
+    NEEDS_PERSON = auto()
+    MAY_STOP = auto()
+    STOPS = auto()
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether the service needs no person to go on, and nothing known speaks against that."""
+        return self not in (Fate.QUORUM_LOST, Fate.NEEDS_PERSON, Fate.MAY_STOP, Fate.STOPS)
+
+
+def needed_voters(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
+    """Return the members whose failure would stop all nodes. A store counts only if every node reaches it."""
+    is_store_reached = all(one["answers"] for status in statuses.values() for one in status.get("third_vote", ()))
+    fatal = (Quorum.LOST,) if is_store_reached else (Quorum.LOST, Quorum.TIEBREAKER)
+    return [name for name, forecast in view.get("if_fails", {}).items() if forecast["quorum"] in fatal]
+
+
+def takes_over(module: ModuleData | None) -> bool:
+    """Return whether a standby's module would become primary without a command."""
+    return module is not None and module["wanted"] and module.get("takeover") != "manual"
+
+
+def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: bool) -> dict[str, Fate]:
+    """Return the fate for each node that serves or is ready to. `voters` are the `needed_voters`."""
+    living = [one for one in view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
+    up = {one["name"] for one in living if one["state"] == MemberState.UP}
+    needs_lease = bool(service.modules) or not service.replicas
+
+    def fate(node: str, has_group: bool) -> Fate:
+        if node in voters and needs_lease and len(living) > 1:
+            return Fate.QUORUM_LOST
+        if service.replicas or service.name in view.get("pairs", ()):
+            return _of_pair(service, node, up, is_doubtful=has_fault or _has_trouble(service))
+        if node in service.standbys:
+            return Fate.NO_CHANGE
+        forecast = view.get("if_fails", {}).get(node)
+        is_unserved = has_group and forecast is not None and service.name in forecast["unserved"]
+        if not is_unserved and (not service.modules or up.intersection(service.nodes) - {node}):
+            return Fate.OTHERS_TAKE
+        return Fate.OTHER_RUNS if up.intersection(service.standbys) else Fate.STOPS
+
+    return {
+        one["name"]: fate(one["name"], any(share["group"] == service.name for share in one["groups"]))
+        for one in living
+        if one["name"] in (*service.nodes, *service.standbys)
+    }
+
+
+def _of_pair(service: Serving, node: str, up: set[str], *, is_doubtful: bool) -> Fate:
+    if node in service.standbys:
+        return Fate.STAYS_ALONE if service.nodes and not is_doubtful else Fate.MAY_STOP
+    if not (service.standbys and node in service.replicas and service.replicas[node]["in_sync"]):
+        return Fate.STOPS
+    standby = service.standbys[0]
+    lacks_tiebreaker = any(one.get("arbiter") == "operator" for one in service.replicas.values())
+    if lacks_tiebreaker or not takes_over(service.modules.get(standby)):
+        return Fate.NEEDS_PERSON
+    return Fate.STANDBY_TAKES if standby in up and not is_doubtful else Fate.MAY_STOP
+
+
+def _has_trouble(service: Serving) -> bool:
+    """Return whether a node knows of something that may keep one replica from going on without the other."""
+    if any(one.get("has_failover_trouble") or one.get("has_disk_trouble") for one in service.replicas.values()):
+        return True
+    trials = (one["trial"] for one in service.modules.values() if one["state"] == "SECOND" and "trial" in one)
+    return not all(trial["good"] for trial in trials)
