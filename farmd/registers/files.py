@@ -23,12 +23,11 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from hashlib import sha256
 from pathlib import Path
 
 from farmd.base.files.durable import sync_folder, write_all
 from farmd.base.files.handles import scoped
-from farmd.registers.store import ANSWER_S, StoredValue, no_answer
+from farmd.registers.store import ANSWER_S, StoredValue, hashed, no_answer
 
 _NEW = os.O_CREAT | os.O_EXCL
 _OVERTAKEN = (errno.ENOENT, errno.ESTALE)
@@ -63,10 +62,10 @@ class FolderStore:
                     raise TimeoutError("another server keeps changing the register")
                 time.sleep(random.uniform(0, 2 * spent_s))  # Two swaps may have removed each other's proposals.
                 held = _stored(path)
-            if held not in (old, _value(new)):  # NFS 3 may repeat a rename that has succeeded, and report a failure.
+            if held not in (old, hashed(new)):  # NFS 3 may repeat a rename that has succeeded, and report a failure.
                 return None
             sync_folder(self._folder)
-            return _value(new)
+            return hashed(new)
 
     @contextmanager
     def _asking(self) -> Iterator[None]:
@@ -123,11 +122,7 @@ def _read(path: Path) -> StoredValue:
     with suppress(FileExistsError):
         os.close(_open(path, _NEW))
     with scoped(_open(path)) as fd:
-        return _value(os.read(fd, _MOST_BYTES))
-
-
-def _value(data: bytes) -> StoredValue:
-    return StoredValue(data, sha256(data).hexdigest()) if data else StoredValue()
+        return hashed(os.read(fd, _MOST_BYTES))
 
 
 def _open(path: Path, flags: int = 0) -> int:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import Protocol
 
@@ -23,6 +24,11 @@ class StoredValue:
 
     data: bytes = b""
     tag: str = ""
+
+
+def hashed(data: bytes) -> StoredValue:
+    """Tag a value with its hash, for a store that has no tags of its own."""
+    return StoredValue(data, sha256(data).hexdigest()) if data else StoredValue()
 
 
 class RegisterStore(Protocol):

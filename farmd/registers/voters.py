@@ -13,7 +13,6 @@ import secrets
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from hashlib import sha256
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net.rpc_format import Message, opened, request_line
@@ -26,7 +25,7 @@ from farmd.findings.catalogue.registers import (
 from farmd.model.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
-from farmd.registers.store import ANSWER_S, StoredValue
+from farmd.registers.store import ANSWER_S, StoredValue, hashed
 from farmd.registers.voter import CAN_VOTE, VoterAnswer, VoterAsk
 from farmd.registers.voter_json import ask_data, read_answer
 
@@ -192,14 +191,14 @@ class VotersStore:
 
     def read(self, name: str) -> StoredValue:
         """See `RegisterStore`."""
-        return _stored(self._carry_out(Change(name, None, b"", random_bits), ANSWER_S).value or b"")
+        return hashed(self._carry_out(Change(name, None, b"", random_bits), ANSWER_S).value or b"")
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """See `RegisterStore`. The value is on the disks of a majority on return."""
         change = self._carry_out(Change(name, old.data, new, random_bits), _SWAP_S)
         if change.granted is None:
             raise REGISTER_CONTENDED.error()
-        return _stored(new) if change.granted else None
+        return hashed(new) if change.granted else None
 
     def _carry_out(self, change: Change, within_s: float) -> Change:
         asyncio.run_coroutine_threadsafe(self._voters.carry_out(change, within_s), self._loop).result()
@@ -209,7 +208,3 @@ class VotersStore:
 def random_bits() -> int:
     """64 random bits."""
     return secrets.randbits(64)
-
-
-def _stored(data: bytes) -> StoredValue:
-    return StoredValue(data, sha256(data).hexdigest()) if data else StoredValue()

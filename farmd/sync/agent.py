@@ -7,6 +7,7 @@ It is the only process of farmd that writes to shared paths. It outlives farmd, 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import secrets
 import signal
@@ -24,6 +25,7 @@ from farmd.base.clock import utc_of_s
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.log import log
+from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import LineServer
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
@@ -180,7 +182,7 @@ def main() -> None:
     os.umask(0o022)
     try:
         with suppress(KeyboardInterrupt):
-            asyncio.run(_run(SyncSettings.read(Path(sys.argv[1]).read_text())))
+            asyncio.run(_run(from_json(SyncSettings, json.loads(Path(sys.argv[1]).read_text()))))
     except (FarmError, OSError) as error:
         sys.exit(f"sync agent: {reason_and_file(error)}")
     os._exit(0)  # The threads must not go on while Python shuts down.

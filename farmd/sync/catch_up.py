@@ -13,7 +13,7 @@ from farmd.findings.catalogue.sync import SYNC_BUSY, SYNC_FAILED
 from farmd.sync import peer_calls as calls
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
-from farmd.sync.transaction import Transaction, VersionOffer
+from farmd.sync.transaction import Transaction
 from farmd.sync.versions import PeerVersions, Version, is_bypassed, is_conclusive
 from farmd.sync.wire import SyncChannel
 
@@ -97,7 +97,9 @@ def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel
     said = channel.ask(calls.GetChanges(tree.path, record.version))
     history = list(said.history)
     if history and history[-1] > record.version:
-        transaction.receive(tree, VersionOffer(channel.peer, history[-1], said.changes, said.owners), is_exact=False)
+        transaction.receive(
+            tree, channel.peer, calls.NewVersion(history[-1], said.changes, said.owners), is_exact=False
+        )
     return history
 
 

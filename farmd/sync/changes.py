@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import StrEnum
 from os.path import commonpath
+from typing import Annotated
 
+from farmd.base.net.codec import WireForm
 from farmd.base.phrases import some_of
 from farmd.base.terminal import printable
 from farmd.model.sync import ChangeData
@@ -120,6 +122,9 @@ def read_changes(data: Mapping[str, str]) -> Changes:
         if not is_root and ("\0" in name or {"", ".", ".."} & set(name.split("/"))):
             raise ValueError(f"{name!r} is not a name below a shared path")
     return merged(changes)
+
+
+CheckedChanges = Annotated[Changes, WireForm(dict, read_changes)]
 
 
 def readable(name: str) -> str:

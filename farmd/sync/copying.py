@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.files.owners import group_id, user_id
 from farmd.findings.catalogue.sync import SYNC_UNKNOWN_OWNER, SYNC_UNREADABLE
 from farmd.sync import trees
 from farmd.sync.changes import ChangeKind, Changes, merged, parent_of, readable, whole
@@ -142,13 +143,9 @@ def refuse_uncopied(findings: Iterable[Difference], path: str) -> None:
     """Raise FarmError if a pass has left a name out."""
     for one in findings:
         if one.kind in (DifferenceKind.CHANGING, DifferenceKind.UNREADABLE):
-            raise _uncopied(one, path)
-
-
-def _uncopied(one: Difference, path: str) -> FarmError:
-    cause = "a file system is mounted there" if one.error == errno.EXDEV else os.strerror(one.error)
-    cause = "it changes all the time" if one.kind is DifferenceKind.CHANGING else cause
-    return SYNC_UNREADABLE.error(path=path, name=readable(os.fsdecode(one.path)) or ".", cause=cause)
+            cause = "a file system is mounted there" if one.error == errno.EXDEV else os.strerror(one.error)
+            cause = "it changes all the time" if one.kind is DifferenceKind.CHANGING else cause
+            raise SYNC_UNREADABLE.error(path=path, name=readable(os.fsdecode(one.path)) or ".", cause=cause)
 
 
 def changes_of(findings: Iterable[Difference], target: Path) -> Changes:
@@ -181,9 +178,7 @@ def renumbered(owners: Owners, path: str, me: str) -> Renumbering:
     pairs: dict[str, list[tuple[int, int]]] = {"user": [], "group": []}
     for kind, found in pairs.items():
         for name, theirs in owners[kind].items():
-            try:
-                ours = pwd.getpwnam(name).pw_uid if kind == "user" else grp.getgrnam(name).gr_gid
-            except KeyError:
-                raise SYNC_UNKNOWN_OWNER.error(path=path, kind=kind, name=name, me=me) from None
+            if (ours := user_id(name) if kind == "user" else group_id(name)) is None:
+                raise SYNC_UNKNOWN_OWNER.error(path=path, kind=kind, name=name, me=me)
             found += [(theirs, ours)] if theirs != ours else []
     return pairs

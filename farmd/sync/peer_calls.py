@@ -5,16 +5,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated
 
-from farmd.base.net.codec import WireForm
 from farmd.base.net.declared import DeclaredCall, Reply
-from farmd.sync.changes import Changes, read_changes
+from farmd.sync.changes import CheckedChanges
 from farmd.sync.copying import Owners, Renumbering
 from farmd.sync.node import SyncWork
 from farmd.sync.versions import PeerVersions, Version
-
-_CheckedChanges = Annotated[Changes, WireForm(dict, read_changes)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +26,16 @@ class ChangesSince:
     """A node's versions of a path. Without `changes`, everything must be compared."""
 
     history: Sequence[Version]
-    changes: _CheckedChanges | None
+    changes: CheckedChanges | None
     owners: Owners
 
 
 @dataclass(frozen=True, slots=True)
 class NewVersion:
-    """A version that is being published. Without `changes`, everything must be compared."""
+    """A version that the sender has in its store. Without `changes`, everything must be compared."""
 
     version: Version
-    changes: _CheckedChanges | None
+    changes: CheckedChanges | None
     owners: Owners
 
 
@@ -58,7 +54,7 @@ class FetchVersion(SyncPeerCall[list[str] | None], name="fetch", reply_key="only
 
     path: str
     version: Version
-    changes: _CheckedChanges | None
+    changes: CheckedChanges | None
     renumbering: Renumbering
 
 

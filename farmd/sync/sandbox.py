@@ -14,8 +14,7 @@ import struct
 import subprocess
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
-from contextlib import suppress
+from concurrent.futures import Future, wait
 from pathlib import Path
 from typing import TypeVar
 
@@ -66,10 +65,7 @@ def confined(
         return work()
 
     result = in_thread(run)
-    while True:
-        with suppress(TimeoutError):
-            result.exception(_TICK_S)
-            break
+    while wait([result], _TICK_S).not_done:
         tick()
     return result.result()
 

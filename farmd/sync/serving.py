@@ -18,7 +18,7 @@ from farmd.sync import copying, wire
 from farmd.sync import peer_calls as calls
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import LOCK_S
-from farmd.sync.transaction import Transaction, VersionOffer
+from farmd.sync.transaction import Transaction
 from farmd.sync.versions import PeerVersions, Version
 
 _MOST_CALLS = 128
@@ -133,8 +133,7 @@ class _PeerCall:
             node.pending = self._versions[path] = new.version
             if (tree := node.trees.get(path)) is not None:
                 node.refresh(tree, scan=tree.live.is_blind)
-                offer = VersionOffer(self._channel.peer, new.version, new.changes, new.owners)
-                transaction.receive(tree, offer, is_exact=True)
+                transaction.receive(tree, self._channel.peer, new, is_exact=True)
         transaction.prepare(may_overwrite=call.may_overwrite)
 
     def _commit(self, transaction: Transaction) -> None:

@@ -44,10 +44,3 @@ class SyncSettings:
     def digest(self) -> str:
         """By this farmd sees whether an agent runs with these settings."""
         return hashlib.sha256(self.text().encode()).hexdigest()
-
-    @classmethod
-    def read(cls, text: str) -> SyncSettings:
-        """The inverse of `text`."""
-        data = json.loads(text)
-        shared = (one | {"exclude": tuple(one["exclude"]), "nodes": tuple(one["nodes"])} for one in data["shared"])
-        return cls(**data | {"witnesses": tuple(data["witnesses"]), "shared": tuple(SharedPath(**s) for s in shared)})

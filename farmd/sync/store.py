@@ -20,7 +20,7 @@ from urllib.parse import quote
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.net.codec import from_json
 from farmd.sync import trees
-from farmd.sync.changes import ChangeKind, Changes, directories_of, merged, read_changes, whole
+from farmd.sync.changes import ChangeKind, Changes, CheckedChanges, directories_of, merged, read_changes, whole
 from farmd.sync.versions import NO_VERSION, Version
 
 _CHANGES = "changes.json"
@@ -34,7 +34,7 @@ class PathRecord:
     """The versions that this node has held and can go back to, oldest first."""
     heard: Version = NO_VERSION
     """The newest version that another node has reported."""
-    unswitched: Changes = field(default_factory=dict)
+    unswitched: CheckedChanges = field(default_factory=dict)
     """The names at which the directory may still have the previous version."""
     owes_reload: bool = False
     since_ns: int = 0
@@ -57,13 +57,6 @@ class PathRecord:
         """The newest version that this node knows of."""
         return max(self.version, self.heard)
 
-    @classmethod
-    def read(cls, data: Mapping[str, Any]) -> PathRecord:
-        """The inverse of `asdict`."""
-        plain = cls(**{name: data[name] for name in cls.__dataclass_fields__ if name in data})
-        history, heard = from_json(tuple[Version, ...], data["history"]), from_json(Version, data["heard"])
-        return replace(plain, history=history, heard=heard, unswitched=read_changes(data["unswitched"]))
-
 
 class VersionLedger:
     """The records of all paths. Any thread may read `records`."""
@@ -72,8 +65,7 @@ class VersionLedger:
         self._file, self._lock = folder / "ledger.json", threading.Lock()
         self.records: dict[str, PathRecord] = {}
         try:
-            paths = json.loads(self._file.read_bytes())["paths"]
-            self.records = {path: PathRecord.read(record) for path, record in paths.items()}
+            self.records = from_json(dict[str, PathRecord], json.loads(self._file.read_bytes())["paths"])
         except FileNotFoundError:
             pass
         except (ValueError, KeyError, TypeError, AttributeError):  # This node then fetches everything, as a new one.

@@ -38,7 +38,7 @@ from farmd.sync.changes import (
     whole,
 )
 from farmd.sync.node import SharedTree, SyncNode
-from farmd.sync.peer_calls import FetchVersion
+from farmd.sync.peer_calls import FetchVersion, NewVersion
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
 from farmd.trees.checksum import Difference, PassMode
@@ -49,17 +49,6 @@ class ReportStep(Protocol):
 
     def __call__(self, step: str, **values: Any) -> None:
         """`values` are plain JSON values."""
-
-
-@dataclass(frozen=True, slots=True)
-class VersionOffer:
-    """A version that another node has in its store."""
-
-    peer: str
-    version: Version
-    changes: Changes | None
-    """The names at which it may differ from this node's version; None: anywhere."""
-    owners: copying.Owners
 
 
 @dataclass(slots=True)
@@ -121,10 +110,10 @@ class Transaction:
         tree.is_untidy = True
         self._plans.append(_PathPlan(tree, self._node.ledger[tree.path].version, {}))
 
-    def receive(self, tree: SharedTree, offer: VersionOffer, *, is_exact: bool) -> None:
+    def receive(self, tree: SharedTree, peer: str, offer: NewVersion, *, is_exact: bool) -> None:
         """From another node. `is_exact`: the offer's changes are those of one publication, which is under way."""
         node, store, changes = self._node, tree.store, offer.changes
-        pull = partial(self._pull, tree, offer, copying.renumbered(offer.owners, tree.path, node.me))
+        pull = partial(self._pull, tree, peer, offer.version, copying.renumbered(offer.owners, tree.path, node.me))
         with node.failing(tree.path):
             if not node.ledger[tree.path].version:
                 changes = None
@@ -140,7 +129,7 @@ class Transaction:
             if changes is None or changes:
                 pull(changes, PassMode.COPY)
                 if wrong := whole(copying.changes_of(pull(changes, PassMode.VERIFY), store.tree)):
-                    cause = f"its copy differs from that of {offer.peer}: {some_names(wrong)}"
+                    cause = f"its copy differs from that of {peer}: {some_names(wrong)}"
                     raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=cause)
             trees.flush(store.tree, trees.covered(store.tree, changes))
 
@@ -160,15 +149,16 @@ class Transaction:
     def _pull(
         self,
         tree: SharedTree,
-        offer: VersionOffer,
+        peer: str,
+        version: Version,
         renumbering: copying.Renumbering,
         changes: Changes | None,
         mode: PassMode,
     ) -> list[Difference]:
         """One pass of the engine from the peer's store to ours. The thread that reads the peer can write only there."""
         root, patterns = tree.store.tree, tree.live.patterns
-        with self._node.dial(offer.peer) as channel:
-            only = channel.ask(FetchVersion(tree.path, offer.version, changes, renumbering))
+        with self._node.dial(peer) as channel:
+            only = channel.ask(FetchVersion(tree.path, version, changes, renumbering))
             with closing(copying.engine(root, f"{tree.path} on {self._node.me}", only, patterns, mode)) as run:
                 fd = channel.for_engine()
                 try:

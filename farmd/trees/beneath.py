@@ -158,6 +158,12 @@ def open_regular(folder: int, name: bytes, flags: int) -> int:
     return checked(library()[1].mirror_open_regular(folder, name, flags))
 
 
+def regular_file(path: Path, flags: int) -> OpenFd[int]:
+    """`open_regular` for a path, and for a `with` statement."""
+    with scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
+        return scoped(open_regular(folder, os.fsencode(path.name), flags))
+
+
 def remove_tree(path: Path) -> None:
     """`remove_at` for a path. Raises OSError, but not if nothing is there."""
     with SuppressGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:

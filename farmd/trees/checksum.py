@@ -28,6 +28,7 @@ from typing import Any
 
 from farmd._checksum import ffi, lib
 from farmd.base.errors import FarmError
+from farmd.base.files.handles import scoped
 from farmd.findings.catalogue.resync import (
     PASS_CONNECTION_FAILED,
     PASS_FAILED,
@@ -267,10 +268,8 @@ class ChecksumRun:
             "unsynced": options.unsynced,
         }
         failure = ffi.new("struct checksum_error *")
-        try:
+        with scoped(root):
             failed = function(ffi.new("struct checksum_options *", wanted), self._progress, failure)
-        finally:
-            os.close(root)
         if failed:
             raise _error(options.name or str(options.root), failure)
         return self.progress()

@@ -50,10 +50,9 @@ def link_warnings(data: dict[str, Any]) -> list[str]:
     """A warning if links lead out of the mirror, to data that the other node lacks."""
     if not data.get("outside"):
         return []
-    from farmd.model.mirror_warnings import outside
+    from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
 
-    problem = outside(data["name"], data["outside"])
-    return [f"{problem['text']}. {problem['next_step']}"]
+    return [str(LINK_LEAVES_MIRROR(mirror=data["name"], folders=data["outside"]))]
 
 
 def _copies(data: dict[str, Any]) -> list[str]:

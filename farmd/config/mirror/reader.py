@@ -15,12 +15,13 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError, reason
 from farmd.base.files.durable import replace_file
+from farmd.base.net.codec import from_json, to_json
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
 from farmd.config.positions import Mistake
@@ -267,7 +268,6 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmE
         except BadRequest as error:
             yield (key,), error
     if config.arbiter.startswith(("witness:", "voters:")) and config.keys is None:
-        cause = "a witness takes no claim without a certificate, and this mirror has no keys"
         yield ("arbiter",), WITNESS_NEEDS_KEYS.error(arbiter=config.arbiter)
 
 
@@ -303,7 +303,6 @@ def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], Fa
         if cause is not None:
             yield ("exclude", number), BAD_SETTING.error(key="exclude", value=repr(pattern), rule=cause)
     if each.image_bytes and each.exclude:
-        cause = "in image mode the whole image is replicated: nothing can be excluded"
         yield ("exclude",), IMAGE_WITH_EXCLUSIONS.error(key="exclude")
 
 
@@ -341,7 +340,6 @@ def load(folder: Path) -> MirrorConfig:
         if last is not None:
             step = f"Put it back, or copy {folder / STARTED_WITH} there and check its `arbiter`."
             raise ConfigError.of_file(path, "it is missing", step)
-        step = "See `farmctl mirror status` and `farmctl mirror create`"
         raise NO_MIRROR_FILE.error(mirror=folder.name, path=path)
     config = parse(read_text(path), path)
     if last is not None and set(last.paths) != set(config.paths):
@@ -406,8 +404,7 @@ def parse(text: str, path: Path) -> MirrorConfig:
     from farmd.config.schema_errors import read_shape
 
     file = read_shape(MirrorFile, text, path).model_dump(exclude_unset=True)
-    directories = (Directory(**each | {"exclude": tuple(each.get("exclude", ()))}) for each in file.pop("directory"))
-    config = MirrorConfig(**file, directories=named(tuple(directories)))
+    config = MirrorConfig(directories=named(from_json(tuple[Directory, ...], file.pop("directory"))), **file)
     found = [
         Mistake(place, f"{error.subject}: {error.cause}", f"{error.next_step}.") for place, error in _faults(config)
     ]
@@ -425,7 +422,7 @@ def named(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
 
 def as_data(config: MirrorConfig) -> dict[str, Any]:
     """Return all values, JSON-ready."""
-    return json.loads(json.dumps(asdict(config)))  # type: ignore[no-any-return]
+    return dict(to_json(config))
 
 
 def as_text(config: MirrorConfig) -> str:

@@ -8,12 +8,11 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig
 from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots
-from farmd.trees.beneath import SuppressGone, open_regular
+from farmd.trees.beneath import SuppressGone, regular_file
 
 BEFORE = "receiver/before"
 """The file with the copy's record from before a resync. While it holds a record, the copy is still unchanged.
@@ -60,10 +59,7 @@ def _read(path: Path) -> MirrorRecord | None:
 
     Opens only a regular file: a hostile receiving process could put a link or a FIFO in the place of BEFORE.
     """
-    with (
-        scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY)) as folder,
-        scoped(open_regular(folder, os.fsencode(path.name), os.O_RDONLY)) as fd,
-    ):
+    with regular_file(path, os.O_RDONLY) as fd:
         found = decode_slots(os.read(fd, 2 * SLOT_BYTES))
     return found[0] if found else None
 

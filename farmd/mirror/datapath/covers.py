@@ -51,10 +51,9 @@ from farmd.mirror.datapath.in_use import users
 from farmd.mirror.datapath.kernel_mounts import (
     COVER,
     FUSE_TYPE,
+    bind,
     bind_below,
-    bind_read_only,
     bind_shared,
-    layers,
     make_shared,
     mount_empty_tmpfs,
     mount_tmpfs,
@@ -142,7 +141,7 @@ def open_copies(config: MirrorConfig, folder: Path) -> None:
             for made in (place, readable):
                 made.mkdir(mode=0o700, parents=True, exist_ok=True)
             bind_below(Path(each.path), _is_cover, place)
-            bind_read_only(place, readable)
+            bind(place, readable, read_only=True)
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
@@ -220,7 +219,7 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
     table = MountTable()
     for each in config.directories:
         path = Path(each.path)
-        if _hides([layer.mount for layer in table.layers(path)], is_image=each.image_bytes > 0):
+        if _hides(table, each):
             continue
         place = backing(folder, each)
         locations = [entry.location(place) for entry in table.entries if entry.path == place]
@@ -241,7 +240,7 @@ def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
     if not covers:
         return  # No cover shows where the copy was.
     at_path = [layer.mount for layer in table.layers(path)]  # the lowest mount first
-    if _hides(at_path, is_image=directory.image_bytes > 0):
+    if _hides(table, directory):
         return  # The usual case: the cover, or the mirror's own mount, is uppermost at the path.
     if directory.own_mount and at_path and _is_cover(at_path[0]):
         # The cover was made while the copy's disk was missing, so no copy lies below it. A disk is mounted over it now,
@@ -274,15 +273,14 @@ def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
 
     A person who finds the directory empty may mount its disk again, above the cover. That uncovers it, too.
     """
-    found = [
-        Path(each.path)
-        for each in config.directories
-        if not _hides(layers(Path(each.path)), is_image=each.image_bytes > 0)
-    ]
-    for path in found:
+    return _hide_all(config, folder, _bare(config, [MountTable()]))
+
+
+def _hide_all(config: MirrorConfig, folder: Path, paths: list[Path]) -> list[Path]:
+    for path in paths:
         with _explained(path):
             _hide(folder, path, _notice(config, folder))
-    return found
+    return paths
 
 
 def uncovered(config: MirrorConfig) -> list[Path]:
@@ -293,14 +291,11 @@ def uncovered(config: MirrorConfig) -> list[Path]:
     tables = [MountTable()]
     with suppress(OSError):
         tables.append(MountTable(Path("/proc/1")))
-    return [
-        Path(each.path)
-        for each in config.directories
-        if not any(
-            _hides([layer.mount for layer in table.layers(Path(each.path))], is_image=each.image_bytes > 0)
-            for table in tables
-        )
-    ]
+    return _bare(config, tables)
+
+
+def _bare(config: MirrorConfig, tables: list[MountTable]) -> list[Path]:
+    return [Path(each.path) for each in config.directories if not any(_hides(table, each) for table in tables)]
 
 
 def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
@@ -312,10 +307,7 @@ def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
     table = MountTable()
     uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
     found = [each.path for each in uppermost if _is_cover(each.mount) and "ro" not in each.options]
-    for path in found:
-        with _explained(path):
-            _hide(folder, path, _notice(config, folder))
-    return found
+    return _hide_all(config, folder, found)
 
 
 def remounted_read_only(config: MirrorConfig) -> list[Path]:
@@ -338,9 +330,10 @@ def uncover(config: MirrorConfig, folder: Path) -> None:
         raise MIRROR_STAYS_MOUNTED.error(mirror=config.name, places=" ".join(map(str, stays)))
 
 
-def _hides(found: list[Mount], *, is_image: bool) -> bool:
-    """Whether the mounts at a path hide the backing directory: the uppermost is a cover or the mirror's own."""
-    if is_image and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
+def _hides(table: MountTable, directory: Directory) -> bool:
+    """Whether the mounts at its path hide the backing directory: the uppermost is a cover or the mirror's own."""
+    found = [layer.mount for layer in table.layers(Path(directory.path))]
+    if directory.image_bytes and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
         return any(map(_is_cover, found))  # On the primary the image's ext4 is mounted over the cover.
     return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FUSE_TYPE)
 

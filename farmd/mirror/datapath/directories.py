@@ -164,15 +164,11 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     refuse_if_disk_missing(config)
     covers.open_copies(config, folder)
     covers.refuse_if_inside(config, folder)
-    opened: list[int] = []
-    try:
-        for each in config.directories:
-            opened.append(_open(covers.backing(folder, each), config))
+    with contextlib.ExitStack() as stack:
+        places = (covers.backing(folder, each) for each in config.directories)
+        opened = [stack.enter_context(scoped(_open(place, config))) for place in places]
         fuse_point(folder).mkdir(mode=0o700, exist_ok=True)
         return compose([each.name for each in config.directories], opened) if config.several else os.dup(opened[0])
-    finally:
-        for fd in opened:
-            os.close(fd)
 
 
 @contextlib.contextmanager

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.clock import utc_of_s
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import reason
 from farmd.base.files import btrfs
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
@@ -57,7 +57,9 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
     known = _read(path) if holds_copy else []
     for directory, now, before in zip(directories, found, known, strict=False):
         if not _is_same(now, before):
-            raise _replaced(directory, folder, now, before)
+            raise REPLICA_DIRECTORY_REPLACED.error(
+                path=directory, now=_shown(now), before=_shown(before), mirror=folder.name
+            )
     if found != known:
         replace_file(path, json.dumps([astuple(one)[: 3 if one.volume else 2] for one in found]).encode())
 
@@ -118,10 +120,6 @@ def _read(path: Path) -> list[DirectoryIdentity]:
         return []  # not written yet, or removed as the error below advises
     except (OSError, ValueError, TypeError) as error:
         raise IDENTITIES_UNREADABLE.error(path=path, cause=reason(error)) from error
-
-
-def _replaced(directory: str, folder: Path, now: DirectoryIdentity, before: DirectoryIdentity) -> FarmError:
-    return REPLICA_DIRECTORY_REPLACED.error(path=directory, now=_shown(now), before=_shown(before), mirror=folder.name)
 
 
 def _shown(one: DirectoryIdentity) -> str:

@@ -13,14 +13,13 @@ from __future__ import annotations
 import errno
 import os
 import zlib
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.files.durable import write_all
-from farmd.base.files.handles import scoped
 from farmd.base.files.slots import reserve
-from farmd.trees.beneath import SuppressGone, open_regular
+from farmd.trees.beneath import SuppressGone, regular_file
 
 _FILE_BYTES = 4096
 _CLEAR = b"no\n".ljust(_FILE_BYTES, b"\0")
@@ -68,20 +67,18 @@ class FlagFile:
     def _read(self) -> bytes:
         with suppress(OSError):
             try:
-                with self._open(os.O_RDONLY | os.O_NOATIME) as fd:  # An atime update could block on a hanging disk.
+                with regular_file(
+                    self.path, os.O_RDONLY | os.O_NOATIME
+                ) as fd:  # An atime update may hang with the disk.
                     return os.read(fd, _FILE_BYTES + 1)
             except FileNotFoundError:
                 return _CLEAR
         return b""
 
     def _write(self, content: bytes) -> None:
-        with SuppressGone(errno.EINVAL), self._open(os.O_WRONLY) as fd:
+        with SuppressGone(errno.EINVAL), regular_file(self.path, os.O_WRONLY) as fd:
             if os.fstat(fd).st_size == _FILE_BYTES:
                 write_all(fd, content, 0)
                 os.fdatasync(fd)
                 return
         reserve(self.path, content)  # The file is missing, or is not the one that was reserved.
-
-    def _open(self, flags: int) -> AbstractContextManager[int]:
-        with scoped(os.open(self.path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
-            return scoped(open_regular(folder, os.fsencode(self.path.name), flags))

@@ -38,7 +38,7 @@ from farmd.findings.catalogue.directories import (
 )
 from farmd.mirror.datapath.kernel_mounts import restrictions_at, top, unmount
 from farmd.mirror.datapath.mount_places import fuse_point
-from farmd.trees.beneath import open_regular
+from farmd.trees.beneath import regular_file
 
 BLOCK_BYTES = 4096
 OPTIONS = "errors=remount-ro"
@@ -234,15 +234,12 @@ def open_image(folder: Path, flags: int) -> int:
     Before the first promotion the directory's owner can put anything there, even an ext4 with a set-user-ID shell.
     """
     try:
-        with scoped(os.open(folder, os.O_PATH | os.O_DIRECTORY)) as place:
-            file = open_regular(place, os.fsencode(IMAGE_FILE), flags)
+        with regular_file(folder / IMAGE_FILE, flags) as file:
+            if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
+                return os.dup(file)
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
-    else:
-        with scoped(file):
-            if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
-                return os.dup(file)
     raise IMAGE_UNTRUSTED.error(path=IMAGE_FILE)
 
 

@@ -125,12 +125,15 @@ def restrictions_at(directory: Path) -> int:
     return next((each.restrictions for each in reversed(way) if each.mount.kind != FUSE_TYPE), 0)
 
 
-def bind(source: Path, directory: Path) -> None:
+def bind(source: Path, directory: Path, *, read_only: bool = False) -> None:
     """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
 
-    The new mount also gets the directory's flags (`restrictions_at`). Raises OSError; then nothing was mounted.
+    The new mount keeps the restrictions of `source`. It is `read_only`, or else gets the directory's flags, too
+    (`restrictions_at`). Raises OSError; then nothing was mounted.
     """
-    _bind(source, directory, restrictions_at(directory))
+    # Other mount namespaces copy the mount when it is attached, and a later remount would not reach their copies.
+    with _detached(source, _READ_ONLY if read_only else restrictions_at(directory)) as fd:
+        _attach(fd, directory)
 
 
 def bind_shared(source: Path, directory: Path) -> None:
@@ -146,20 +149,6 @@ def make_shared(directory: Path) -> None:
     """Give mount namespaces that begin from now on what `bind_shared` gives all of them. Raises OSError."""
     with scoped(open_folder(directory)) as place:
         _mount(None, Path(through(place)), None, _SHARED)
-
-
-def bind_read_only(source: Path, directory: Path) -> None:
-    """As `bind`, but read-only, and otherwise with only the restrictions of `source`. Raises OSError."""
-    _bind(source, directory, _READ_ONLY)
-
-
-def _bind(source: Path, directory: Path, flags: int) -> None:
-    """Bind `source` to `directory`. The new mount gets `flags` before it is attached.
-
-    Other mount namespaces copy it when it is attached, and a later remount would not reach their copies.
-    """
-    with _detached(source, flags) as fd:
-        _attach(fd, directory)
 
 
 @contextmanager

@@ -42,8 +42,6 @@ async def _run(folder: Path) -> None:
         # Prepare before the socket opens: farmd shows an agent's last error only if that agent has never answered.
         agent.prepare()
     running = asyncio.create_task(agent.run())
-    ended = asyncio.Event()
-    running.add_done_callback(lambda _: ended.set())
     stopping: list[asyncio.Task[None]] = []
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(
@@ -55,7 +53,7 @@ async def _run(folder: Path) -> None:
     agent.on_event = server.publish
     watching = AddressMonitor(agent, folder).run(), watch_for_hanging_disk(agent), watch_for_hanging_receiver(agent)
     watches = [asyncio.create_task(each) for each in watching]
-    await ended.wait()
+    await asyncio.wait([running])
     for watch in watches:
         watch.cancel()
     await server.close()

@@ -225,8 +225,7 @@ class LogResync:
     def _paced(self, size: int) -> None:
         """`size` bytes were sent: wait as the rate demands, unless changes are frozen."""
         if self._frozen_at is None and (rate := self._rate_bytes_s()):
-            self._limiter = self._limiter.filled(time.monotonic_ns(), rate).taken(size)
-            wait_ns = self._limiter.wait_ns(rate)
+            wait_ns = self._limiter.take(size, time.monotonic_ns(), rate)
             if wait_ns:
                 self._link.flush()
                 time.sleep(wait_ns / 1e9)

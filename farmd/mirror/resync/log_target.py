@@ -12,6 +12,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from os.path import basename
 
 from farmd.base.errors import PeerError
 from farmd.base.files import handles
@@ -130,7 +131,7 @@ class LogResyncTarget:
                 self._note_missing(meta["p"])
                 return
             self._make_way(path)
-            make_directory(self._parent(path), _name(path))
+            make_directory(self._parent(path), basename(path))
         if "names" in meta:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
 
@@ -144,7 +145,7 @@ class LogResyncTarget:
 
     def _make_special(self, meta: Meta, _: bytes) -> None:
         path, mode = self._path(meta["p"]), int(meta["mode"])
-        name, st = _name(path), self._stat(path)
+        name, st = basename(path), self._stat(path)
         same = st is not None and stat.S_IFMT(st.st_mode) == stat.S_IFMT(mode) and st.st_rdev == meta["rdev"]
         same = same and st is not None and st.st_nlink <= meta["n"]
         if same and stat.S_ISLNK(mode):
@@ -181,8 +182,8 @@ class LogResyncTarget:
             return
         self._make_way(path)
         with handles.scoped(beneath.open_below(self._root, os.path.dirname(to), os.O_PATH | os.O_DIRECTORY)) as folder:
-            name = _name(path)
-            os.link(_name(to), name, src_dir_fd=folder, dst_dir_fd=self._parent(path), follow_symlinks=False)
+            name = basename(path)
+            os.link(basename(to), name, src_dir_fd=folder, dst_dir_fd=self._parent(path), follow_symlinks=False)
 
     # ---- files ----
 
@@ -302,7 +303,7 @@ class LogResyncTarget:
         with beneath.SuppressGone():
             if not path:
                 return os.fstat(self._root)
-            return os.stat(_name(path), dir_fd=self._parent(path), follow_symlinks=False)
+            return os.stat(basename(path), dir_fd=self._parent(path), follow_symlinks=False)
         return None
 
     def _make_way(self, path: bytes) -> None:
@@ -316,7 +317,7 @@ class LogResyncTarget:
         if st is not None:
             self._begin_change()
             parent = self._parent(path)
-            beneath.remove_at(parent, _name(path))
+            beneath.remove_at(parent, basename(path))
             if stat.S_ISDIR(st.st_mode):
                 self._forget_parent()
 
@@ -349,8 +350,4 @@ class LogResyncTarget:
             return self._open_existing(path)
         self._make_way(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        return os.open(_name(path), flags, 0o600, dir_fd=self._parent(path))
-
-
-def _name(path: bytes) -> bytes:
-    return os.path.basename(path)
+        return os.open(basename(path), flags, 0o600, dir_fd=self._parent(path))

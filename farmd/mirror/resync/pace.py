@@ -148,7 +148,7 @@ class RateController:
         return 0 if is_unlimited else math.ceil(self.rate_bytes_s)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RateLimiter:
     """How many bytes a rate allows by now. At most `burst_s` seconds' worth is saved up."""
 
@@ -156,17 +156,11 @@ class RateLimiter:
     allowed_bytes: float = 0.0
     burst_s: float = 0.1
 
-    def filled(self, now_ns: int, rate_bytes_s: float) -> RateLimiter:
-        """Add the bytes that the rate has allowed since `at_ns`."""
+    def take(self, length: int, now_ns: int, rate_bytes_s: float) -> int:
+        """Count `length` bytes as sent. Returns how many nanoseconds the next bytes must wait."""
         earned = rate_bytes_s * max(now_ns - self.at_ns, 0) / 1e9
-        return replace(self, at_ns=now_ns, allowed_bytes=min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s))
-
-    def taken(self, length: int) -> RateLimiter:
-        """`length` bytes were sent. If that was more than `allowed_bytes`, the next bytes must wait."""
-        return replace(self, allowed_bytes=self.allowed_bytes - length)
-
-    def wait_ns(self, rate_bytes_s: float) -> int:
-        """How long until the next bytes may be sent; 0: now."""
+        self.at_ns = now_ns
+        self.allowed_bytes = min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s) - length
         return 0 if self.allowed_bytes >= 0 else math.ceil(-self.allowed_bytes * 1e9 / rate_bytes_s)
 
 

@@ -16,6 +16,7 @@ from typing import Any
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message
+from farmd.base.waiting import is_set_within
 from farmd.findings.catalogue.replica import DATA_PATH_FAILED, DATA_PATH_NOT_STARTED, SEE_LOG
 from farmd.findings.finding import reworded
 from farmd.mirror.datapath.confine import start_in_pid_namespace
@@ -101,10 +102,7 @@ class ChildProcess:
         """End the child and wait until it is gone. After that it cannot write to the disk any more."""
         self._line.close()
         self._reader.cancel()
-        try:
-            async with asyncio.timeout(END_S):
-                await self._reaped.wait()
-        except TimeoutError:
+        if not await is_set_within(self._reaped, END_S):
             self._process.kill()
             await self._reaped.wait()
 

@@ -167,9 +167,7 @@ class PrimarySide:
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
-        if self._child is not None:
-            with contextlib.suppress(KernelError):
-                await calls.DetachStream().send(self._child.do)
+        await self._do_if_running(calls.DetachStream())
 
     async def go_on_alone(self) -> None:
         """The peer was lost: let writes return without it, if the core's gate allows that."""
@@ -290,9 +288,8 @@ class PrimarySide:
 
     async def may_forget(self, number: int) -> None:
         """Let the activity log forget what the sync with this number has brought to both disks."""
-        if self._child is not None:  # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
-            with contextlib.suppress(KernelError):
-                await calls.ForgetSynced(number=number).send(self._child.do)
+        # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
+        await self._do_if_running(calls.ForgetSynced(number=number))
 
     async def stats(self) -> Message:
         """Return the data path's counters, or its last ones if it does not answer; empty if nothing is mounted."""
@@ -381,13 +378,15 @@ class PrimarySide:
     async def _drop_image(self, image: Image) -> None:
         # First let suspended I/O fail: the image's file system would wait for it.
         await self.detach()
-        with contextlib.suppress(KernelError):
-            await calls.RefuseChanges().send(self._data_path().do)
+        await self._do_if_mounted(calls.RefuseChanges())
         await asyncio.to_thread(image.drop)
 
     async def _do_if_mounted(self, command: calls.MountingCall[Reply]) -> Reply | None:
         """Give the data path a command. Returns None if nothing is mounted or the command fails."""
-        if self._child is not None and self._mounted:
+        return await self._do_if_running(command) if self._mounted else None
+
+    async def _do_if_running(self, command: calls.MountingCall[Reply]) -> Reply | None:
+        if self._child is not None:
             with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
                 return await command.send(self._child.do)
         return None

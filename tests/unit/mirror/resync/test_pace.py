@@ -166,9 +166,7 @@ def test_an_administrators_limit_holds_below_the_floor_too() -> None:
 def test_the_bucket_lets_through_what_the_rate_allows() -> None:
     bucket, now_ns, sent = RateLimiter(0), 0, 0
     while now_ns < 10_000_000_000:
-        bucket = bucket.filled(now_ns, 10 * MIB)
-        if bucket.wait_ns(10 * MIB) == 0:
-            bucket, sent = bucket.taken(MIB), sent + MIB
-        now_ns += max(bucket.wait_ns(10 * MIB), 1_000_000)
+        now_ns += max(bucket.take(MIB, now_ns, 10 * MIB), 1_000_000)
+        sent += MIB
 
     assert 98 * MIB <= sent <= 104 * MIB
