@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import errno
 import gc
+import inspect
 import os
 import platform
 import signal
@@ -38,6 +40,15 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run an `async def` test in an event loop of its own."""
+    if not inspect.iscoroutinefunction(test := pyfuncitem.obj):
+        return None
+    asyncio.run(test(**{name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}))
+    return True
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -110,51 +110,47 @@ def _daemon_part(folder: Path, places: Places) -> Registers:
     return Registers(config, folder / "keys", PlainProcesses(), lambda *_: None)
 
 
-def test_a_majority_keeps_what_was_written_and_less_says_so(folder: Path) -> None:
-    async def life() -> None:
-        async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
-            assert await asyncio.to_thread(store.read, NAME) == StoredValue()
-            first = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first")
-            assert first is not None
-            assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"second") is None
-        async with _asking(folder, NodeId(2), NodeId(3)) as (_, store):
-            assert await asyncio.to_thread(store.read, NAME) == first
-            assert await asyncio.to_thread(store.swap, NAME, first, b"third") is not None
-        async with _asking(folder, NodeId(3)) as (voters, _):
-            with raises_variant(NO_MAJORITY_ANSWERS):
-                await voters.carry_out(Change(NAME, None, b"", random_bits), within_s=0.3)
-
-    asyncio.run(life())
+async def test_a_majority_keeps_what_was_written_and_less_says_so(folder: Path) -> None:
+    async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
+        assert await asyncio.to_thread(store.read, NAME) == StoredValue()
+        first = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first")
+        assert first is not None
+        assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"second") is None
+    async with _asking(folder, NodeId(2), NodeId(3)) as (_, store):
+        assert await asyncio.to_thread(store.read, NAME) == first
+        assert await asyncio.to_thread(store.swap, NAME, first, b"third") is not None
+    async with _asking(folder, NodeId(3)) as (voters, _):
+        with raises_variant(NO_MAJORITY_ANSWERS):
+            await voters.carry_out(Change(NAME, None, b"", random_bits), within_s=0.3)
 
 
-def test_registers_go_along_with_the_voters_and_onto_a_new_disk(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def life() -> None:
-        async with _running(folder, *ALL) as places, _calling(folder, places) as (voters, store):
-            value = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"value")
+async def test_registers_go_along_with_the_voters_and_onto_a_new_disk(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with _running(folder, *ALL) as places, _calling(folder, places) as (voters, store):
+        value = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"value")
 
-            lost = frozenset({ALL})
-            (folder / "state3/registers/cells" / NAME).unlink(missing_ok=True)
-            _disk(folder, NodeId(3)).forget(lost)
-            await voters.carry_out(CopyRegisters(random_bits, needed=frozenset({NodeId(3)})))
-            _disk(folder, NodeId(3)).forget(frozenset())
+        lost = frozenset({ALL})
+        (folder / "state3/registers/cells" / NAME).unlink(missing_ok=True)
+        _disk(folder, NodeId(3)).forget(lost)
+        await voters.carry_out(CopyRegisters(random_bits, needed=frozenset({NodeId(3)})))
+        _disk(folder, NodeId(3)).forget(frozenset())
 
-            both = first_voter_set(ALL).founded().adding(Ballot(5, NodeId(1), BootId(1)), frozenset({NodeId(3)}))
-            for node in ALL:
-                _take(folder, node, both)
-            alone = both.ended(Ballot(6, NodeId(1), BootId(1)))
-            assert await _daemon_part(folder, places).before_voter_set(voter_set_text(both), voter_set_text(alone))
-            _take(folder, NodeId(3), alone)
-        monkeypatch.setattr(registers, "_COPY_S", 0.5)
-        part = _daemon_part(folder, dict.fromkeys(ALL, ("127.0.0.1", 9)))
-        assert not await part.before_voter_set(voter_set_text(both), voter_set_text(alone))
-        assert "cannot be copied" in (await part.show()).problems[0]["text"]
-        async with _asking(folder, NodeId(3)) as (_, store):
-            assert await asyncio.to_thread(store.read, NAME) == value
-
-    asyncio.run(life())
+        both = first_voter_set(ALL).founded().adding(Ballot(5, NodeId(1), BootId(1)), frozenset({NodeId(3)}))
+        for node in ALL:
+            _take(folder, node, both)
+        alone = both.ended(Ballot(6, NodeId(1), BootId(1)))
+        assert await _daemon_part(folder, places).before_voter_set(voter_set_text(both), voter_set_text(alone))
+        _take(folder, NodeId(3), alone)
+    monkeypatch.setattr(registers, "_COPY_S", 0.5)
+    part = _daemon_part(folder, dict.fromkeys(ALL, ("127.0.0.1", 9)))
+    assert not await part.before_voter_set(voter_set_text(both), voter_set_text(alone))
+    assert "cannot be copied" in (await part.show()).problems[0]["text"]
+    async with _asking(folder, NodeId(3)) as (_, store):
+        assert await asyncio.to_thread(store.read, NAME) == value
 
 
-def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
+async def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else: 1. voters 1 and 3 have a value; 2. voter 4 comes and 3 goes; 3. voters 2 and 4 know only an older value."""
@@ -165,18 +161,15 @@ def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_lacks(
     first = voter_set_text(coming), voter_set_text(coming.ended(ballots[1]))
     second = voter_set_text(going), voter_set_text(going.ended(ballots[3]))
 
-    async def life() -> None:
-        unreachable: Places = dict.fromkeys(ALL, ("127.0.0.1", 9))
-        assert await _daemon_part(folder, unreachable).before_voter_set(*first)
-        assert await _daemon_part(folder, unreachable).before_voter_set(*first), "the roll's write may have failed"
-        assert not await _daemon_part(folder, unreachable).before_voter_set(*second)
-        monkeypatch.setattr(registers, "_COPY_S", 60)  # This copy must succeed, however busy the machine is.
-        async with _running(folder, *ALL) as places:
-            await _daemon_part(folder, places)._catch_up()
-        monkeypatch.setattr(registers, "_COPY_S", 0.3)
-        assert await _daemon_part(folder, unreachable).before_voter_set(*second)
-
-    asyncio.run(life())
+    unreachable: Places = dict.fromkeys(ALL, ("127.0.0.1", 9))
+    assert await _daemon_part(folder, unreachable).before_voter_set(*first)
+    assert await _daemon_part(folder, unreachable).before_voter_set(*first), "the roll's write may have failed"
+    assert not await _daemon_part(folder, unreachable).before_voter_set(*second)
+    monkeypatch.setattr(registers, "_COPY_S", 60)  # This copy must succeed, however busy the machine is.
+    async with _running(folder, *ALL) as places:
+        await _daemon_part(folder, places)._catch_up()
+    monkeypatch.setattr(registers, "_COPY_S", 0.3)
+    assert await _daemon_part(folder, unreachable).before_voter_set(*second)
 
 
 @pytest.mark.long
@@ -196,60 +189,51 @@ def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypat
     asyncio.run(life())
 
 
-def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
+async def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
     """Else people read that two of three voters answer, and that these are no majority."""
 
-    async def life() -> None:
-        _disk(folder, NodeId(1)).forget(frozenset({ALL}))
-        async with _asking(folder, NodeId(1), NodeId(2)) as (voters, _):
-            with raises_variant(NO_MAJORITY_ANSWERS) as caught:
-                await voters.carry_out(Change(NAME, None, b"", random_bits))
-        assert re.search(r"answers, but is new and does not count yet; \S+: answers;", caught.value.values["cause"])
-        part = _daemon_part(folder, {})
-        assert [one["code"] for one in (await part.show()).problems] == ["voter-is-new"]
-        _disk(folder, NodeId(1)).forget(frozenset())
-        assert (await part.show()).problems == []
-
-    asyncio.run(life())
+    _disk(folder, NodeId(1)).forget(frozenset({ALL}))
+    async with _asking(folder, NodeId(1), NodeId(2)) as (voters, _):
+        with raises_variant(NO_MAJORITY_ANSWERS) as caught:
+            await voters.carry_out(Change(NAME, None, b"", random_bits))
+    assert re.search(r"answers, but is new and does not count yet; \S+: answers;", caught.value.values["cause"])
+    part = _daemon_part(folder, {})
+    assert [one["code"] for one in (await part.show()).problems] == ["voter-is-new"]
+    _disk(folder, NodeId(1)).forget(frozenset())
+    assert (await part.show()).problems == []
 
 
-def test_if_most_disks_are_new_the_register_is_blank_and_not_old(folder: Path) -> None:
-    async def life() -> None:
-        async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
-            await asyncio.to_thread(store.swap, NAME, StoredValue(), b"old")
-        for node in (NodeId(2), NodeId(3)):
-            (folder / f"state{node}/registers/cells" / NAME).unlink(missing_ok=True)
-            _disk(folder, node).forget(frozenset({ALL}))
-        async with _asking(folder, *ALL) as (_, store):
-            assert await asyncio.to_thread(store.read, NAME) == StoredValue()
-            anew = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"anew")
-            assert await asyncio.to_thread(store.read, NAME) == anew != StoredValue()
-
-    asyncio.run(life())
+async def test_if_most_disks_are_new_the_register_is_blank_and_not_old(folder: Path) -> None:
+    async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
+        await asyncio.to_thread(store.swap, NAME, StoredValue(), b"old")
+    for node in (NodeId(2), NodeId(3)):
+        (folder / f"state{node}/registers/cells" / NAME).unlink(missing_ok=True)
+        _disk(folder, node).forget(frozenset({ALL}))
+    async with _asking(folder, *ALL) as (_, store):
+        assert await asyncio.to_thread(store.read, NAME) == StoredValue()
+        anew = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"anew")
+        assert await asyncio.to_thread(store.read, NAME) == anew != StoredValue()
 
 
-def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_others_are_back(folder: Path) -> None:
-    async def life() -> None:
-        async with _asking(folder, *ALL) as (_, store):
-            known = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"all know it")
-        async with _asking(folder, NodeId(2), NodeId(3)) as (_, store):
-            for _ in range(5):
-                assert known is not None
-                known = await asyncio.to_thread(store.swap, NAME, known, b"the lost ones know it")
+async def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_others_are_back(folder: Path) -> None:
+    async with _asking(folder, *ALL) as (_, store):
+        known = await asyncio.to_thread(store.swap, NAME, StoredValue(), b"all know it")
+    async with _asking(folder, NodeId(2), NodeId(3)) as (_, store):
+        for _ in range(5):
+            assert known is not None
+            known = await asyncio.to_thread(store.swap, NAME, known, b"the lost ones know it")
 
-        alone = voter_set_of_one(NodeId(1), first_voter_set(ALL).since)
-        _disk(folder, NodeId(1)).raise_ballots()
-        _take(folder, NodeId(1), alone)
-        async with _asking(folder, NodeId(1)) as (_, store):
-            last = await asyncio.to_thread(store.read, NAME)
-            assert last.data == b"all know it"
-            mine = await asyncio.to_thread(store.swap, NAME, last, b"mine")
-        for node in ALL:
-            _take(folder, node, alone.adding(Ballot(alone.since.counter + 1, NodeId(1), BootId(1)), ALL))
-        async with _asking(folder, *ALL) as (_, store):
-            assert await asyncio.to_thread(store.read, NAME) == mine
-
-    asyncio.run(life())
+    alone = voter_set_of_one(NodeId(1), first_voter_set(ALL).since)
+    _disk(folder, NodeId(1)).raise_ballots()
+    _take(folder, NodeId(1), alone)
+    async with _asking(folder, NodeId(1)) as (_, store):
+        last = await asyncio.to_thread(store.read, NAME)
+        assert last.data == b"all know it"
+        mine = await asyncio.to_thread(store.swap, NAME, last, b"mine")
+    for node in ALL:
+        _take(folder, node, alone.adding(Ballot(alone.since.counter + 1, NodeId(1), BootId(1)), ALL))
+    async with _asking(folder, *ALL) as (_, store):
+        assert await asyncio.to_thread(store.read, NAME) == mine
 
 
 def test_a_server_that_voted_before_and_has_no_list_of_voters_has_a_new_disk(folder: Path) -> None:
@@ -425,7 +409,9 @@ def test_a_disk_without_room_for_the_trial_write_can_vote(folder: Path, monkeypa
     assert _disk(folder, NodeId(1)).try_write() == ""
 
 
-def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node, thawed = NodeId(1), threading.Event()
     server = RegisterServer(_disk(folder, node))
     _take(folder, node, first_voter_set(frozenset({node})))
@@ -433,14 +419,11 @@ def test_a_voter_says_that_its_disk_hangs_until_the_write_ends(folder: Path, mon
     monkeypatch.setattr("farmd.registers.server._HANGS_S", 0.01)
     monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)
 
-    async def life() -> None:
-        async with asyncio.timeout(20), _asking(folder, node) as (voters, _):
-            watching = asyncio.create_task(server.watch_disk())
-            while "its disk hangs" not in await voters.failure_of(node, 5):
-                assert not watching.done()
-            thawed.set()
-            while await voters.failure_of(node, 5):
-                assert not watching.done()
-            watching.cancel()
-
-    asyncio.run(life())
+    async with asyncio.timeout(20), _asking(folder, node) as (voters, _):
+        watching = asyncio.create_task(server.watch_disk())
+        while "its disk hangs" not in await voters.failure_of(node, 5):
+            assert not watching.done()
+        thawed.set()
+        while await voters.failure_of(node, 5):
+            assert not watching.done()
+        watching.cancel()

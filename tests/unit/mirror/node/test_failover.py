@@ -56,32 +56,26 @@ def test_the_reading_shows_whether_an_arbiter_is_shared_and_its_name_does_not(
     assert [not each.failover.why_unready() for each in (one, two)] == [is_shared] * 2
 
 
-def test_a_primary_that_is_cut_off_from_the_arbiter_may_hand_over() -> None:
+async def test_a_primary_that_is_cut_off_from_the_arbiter_may_hand_over() -> None:
     """Its peer has the clients then, and asks for that."""
 
-    async def story() -> None:
-        one, two = _pair()
-        one.arbiter.read.side_effect = OSError("no route")
-        with pytest.raises(Refused, check=PRIMARY_NEEDS_THIS_NODE.matches):
-            await two.failover.refuse_stop()
-        await one.failover.refuse_swap()
-
-    asyncio.run(story())
+    one, two = _pair()
+    one.arbiter.read.side_effect = OSError("no route")
+    with pytest.raises(Refused, check=PRIMARY_NEEDS_THIS_NODE.matches):
+        await two.failover.refuse_stop()
+    await one.failover.refuse_swap()
 
 
-def test_an_arbiter_that_hangs_is_trouble_and_is_not_asked_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_arbiter_that_hangs_is_trouble_and_is_not_asked_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.mirror.node.arbitration.readiness._READ_S", 0.01)
 
-    async def story() -> None:
-        one, two = _pair()
-        two.arbiter.read.side_effect = asyncio.Event().wait
-        for _ in range(2):
-            with raises_variant(PEER_LACKS_ARBITER) as caught:
-                await one.failover.refuse_swap()
-            assert caught.value.values["cause"].startswith("node 2 gets no answer")
-        assert two.arbiter.read.call_count == 1
-
-    asyncio.run(story())
+    one, two = _pair()
+    two.arbiter.read.side_effect = asyncio.Event().wait
+    for _ in range(2):
+        with raises_variant(PEER_LACKS_ARBITER) as caught:
+            await one.failover.refuse_swap()
+        assert caught.value.values["cause"].startswith("node 2 gets no answer")
+    assert two.arbiter.read.call_count == 1
 
 
 def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> None:

@@ -422,7 +422,7 @@ def test_who_connects_to_registers_and_says_nothing_is_sent_away(
     assert asyncio.run(check()) == b""
 
 
-def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The process outlives farmd, and a removed server must not."""
     monkeypatch.setattr(server, "_POLL_S", 0.1)
     keys, removed = tmp_path / "keys", tmp_path / "removed"
@@ -439,23 +439,20 @@ def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.Mo
         finally:
             await voters.close()
 
-    async def check() -> None:
-        async with _registers(tmp_path / "registers", keys) as place:
-            assert await answers(place, removed)
-            tls = Keys(removed / "node-1").client()
-            reader, writer = await asyncio.open_connection(*place, ssl=tls, server_hostname=WITNESS)
-            make_from_farm(keys, "web", [b"new"])
-            with contextlib.suppress(ConnectionResetError):
-                assert await asyncio.wait_for(reader.read(), 15) == b""
-            writer.close()
-            for _ in range(300):
-                if await answers(place, keys, 1):
-                    break
-                await asyncio.sleep(0.1)
-            assert await answers(place, keys)
-            assert not await answers(place, removed, 1)
-
-    asyncio.run(check())
+    async with _registers(tmp_path / "registers", keys) as place:
+        assert await answers(place, removed)
+        tls = Keys(removed / "node-1").client()
+        reader, writer = await asyncio.open_connection(*place, ssl=tls, server_hostname=WITNESS)
+        make_from_farm(keys, "web", [b"new"])
+        with contextlib.suppress(ConnectionResetError):
+            assert await asyncio.wait_for(reader.read(), 15) == b""
+        writer.close()
+        for _ in range(300):
+            if await answers(place, keys, 1):
+                break
+            await asyncio.sleep(0.1)
+        assert await answers(place, keys)
+        assert not await answers(place, removed, 1)
 
 
 @pytest.mark.parametrize("caller", ["node-1", "node-2", "witness", "nobody"])
@@ -485,7 +482,7 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
 
 
 @pytest.mark.parametrize(("me", "other"), [(ONE, TWO), (TWO, ONE)])
-def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
+async def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
     tmp_path: Path, me: NodeId, other: NodeId
 ) -> None:
     make(tmp_path / "keys", "db")
@@ -494,33 +491,28 @@ def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
         encode_register(MIRROR, Register(*each)) for each in ((G1, other, 1), (G2, other, 2), (G2, me, 2))
     )
 
-    async def check() -> None:
-        serve, tls = RegisterServer(disk, only_nodes=True).serve, Keys(tmp_path / "keys/witness").server()
-        async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as on:
+    serve, tls = RegisterServer(disk, only_nodes=True).serve, Keys(tmp_path / "keys/witness").server()
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls) as on:
 
-            async def swap(caller: NodeId, expected: bytes, new: bytes) -> bytes | None:
-                keys, change = Keys(tmp_path / f"keys/node-{caller}"), Change(name, expected, new, lambda: 7)
-                voters = VoterConnections({ONE: on.sockets[0].getsockname()}, keys.client, WITNESS)
-                try:
-                    await voters.carry_out(change, 30)
-                finally:
-                    await voters.close()
-                return change.value
+        async def swap(caller: NodeId, expected: bytes, new: bytes) -> bytes | None:
+            keys, change = Keys(tmp_path / f"keys/node-{caller}"), Change(name, expected, new, lambda: 7)
+            voters = VoterConnections({ONE: on.sockets[0].getsockname()}, keys.client, WITNESS)
+            try:
+                await voters.carry_out(change, 30)
+            finally:
+                await voters.close()
+            return change.value
 
-            assert await swap(other, b"", theirs) == theirs
-            line = _VoterConnection(
-                ONE, on.sockets[0].getsockname(), Keys(tmp_path / f"keys/node-{me}").client, WITNESS
-            )
-            for wrong, why in ((forged, f"not for {node_name(other)}"), (b"", "0 bytes"), (b"no register", "11 bytes")):
-                ask = VoterAsk(name, voter_set_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
-                assert await line.ask(ask) == (ONE, None)
-                assert why in line.failure
-                assert disk.answer(VoterAsk(name)).cell.value == theirs
-            # Who comes too late writes the other node's value again, under its own ballot.
-            assert await swap(me, b"", mine) == theirs
-            assert await swap(me, theirs, mine) == mine
-
-    asyncio.run(check())
+        assert await swap(other, b"", theirs) == theirs
+        line = _VoterConnection(ONE, on.sockets[0].getsockname(), Keys(tmp_path / f"keys/node-{me}").client, WITNESS)
+        for wrong, why in ((forged, f"not for {node_name(other)}"), (b"", "0 bytes"), (b"no register", "11 bytes")):
+            ask = VoterAsk(name, voter_set_for_registers(ALONE), Ballot(9, NodeId(0), BootId(7)), wrong)
+            assert await line.ask(ask) == (ONE, None)
+            assert why in line.failure
+            assert disk.answer(VoterAsk(name)).cell.value == theirs
+        # Who comes too late writes the other node's value again, under its own ballot.
+        assert await swap(me, b"", mine) == theirs
+        assert await swap(me, theirs, mine) == mine
 
 
 @pytest.mark.parametrize("line", [b"x" * 5000, b"[" * 4000 + b"\n", b"[]\n", b"\xff\n"])

@@ -72,36 +72,33 @@ async def _until(node: Node, looks: int) -> None:
     await node.reached.wait()
 
 
-def test_a_resync_gives_way_and_goes_on_when_nobody_writes() -> None:
-    async def run() -> None:
-        node = Node(Work(may_be_throttled=False))
-        governor = Throttle(_config(), node.stats, node.work)  # type: ignore[arg-type]
-        task = asyncio.create_task(governor.run())
-        await _until(node, 5)
-        assert (node.work.rates, governor.shown()) == ([], None)
+async def test_a_resync_gives_way_and_goes_on_when_nobody_writes() -> None:
+    node = Node(Work(may_be_throttled=False))
+    governor = Throttle(_config(), node.stats, node.work)  # type: ignore[arg-type]
+    task = asyncio.create_task(governor.run())
+    await _until(node, 5)
+    assert (node.work.rates, governor.shown()) == ([], None)
 
-        node.work.may_be_throttled, node.write_us = True, 9000
-        await _until(node, 7)
-        assert min(node.work.rates) == FLOOR
-        shown = governor.shown()
-        assert shown is not None
-        assert "times as long" in shown["why"]
+    node.work.may_be_throttled, node.write_us = True, 9000
+    await _until(node, 7)
+    assert min(node.work.rates) == FLOOR
+    shown = governor.shown()
+    assert shown is not None
+    assert "times as long" in shown["why"]
 
-        node.writes = False
-        await _until(node, 20)
-        assert node.work.rates[-1] == 0, "it is limited though nobody writes"
+    node.writes = False
+    await _until(node, 20)
+    assert node.work.rates[-1] == 0, "it is limited though nobody writes"
 
-        node.work.ceiling_bytes_s = 5 << 20
-        await _until(node, 3)
-        assert node.work.rates[-1] == 5 << 20
+    node.work.ceiling_bytes_s = 5 << 20
+    await _until(node, 3)
+    assert node.work.rates[-1] == 5 << 20
 
-        node.work.may_be_throttled = False
-        told = await _settled(node)
-        await _until(node, 5)
-        assert (len(node.work.rates), governor.shown()) == (told, None)
-        task.cancel()
-
-    asyncio.run(run())
+    node.work.may_be_throttled = False
+    told = await _settled(node)
+    await _until(node, 5)
+    assert (len(node.work.rates), governor.shown()) == (told, None)
+    task.cancel()
 
 
 async def _settled(node: Node) -> int:
