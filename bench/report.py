@@ -8,12 +8,13 @@ import math
 import os
 import platform
 import shlex
-import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+
+from farmd.base import programs
 
 RESULTS = Path(__file__).parent / "results"
 
@@ -79,11 +80,4 @@ def _cpu_model() -> str:
 
 
 def _commit() -> str | None:
-    done = subprocess.run(
-        ["git", "describe", "--always", "--dirty"],
-        cwd=Path(__file__).parent,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return done.stdout.strip() or None
+    return programs.run(["git", "describe", "--always", "--dirty"], folder=RESULTS.parent).output.strip() or None

@@ -13,7 +13,6 @@ every mutant was caught.
 
 from __future__ import annotations
 
-import argparse
 import gc
 import json
 import math
@@ -24,10 +23,10 @@ import time
 from collections.abc import Callable, Iterator
 from enum import StrEnum
 from functools import partial
-from pathlib import Path
+from itertools import chain
 from typing import Any, TypeVar
 
-from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
+from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, options_for, short
 from bench.report import RESULTS, publish, spread, table
 from farmd.config.farm.values import Timing
 from tests.sim import failing, heirs, reform, reform_mutants
@@ -67,10 +66,6 @@ _AIMED_AT_REFORMS = {
 _COLLECT_EVERY = 50
 
 
-def _quiet_worker() -> None:
-    gc.disable()
-
-
 def _tidily(history: Callable[[int], Result], seed: int) -> Result:
     if seed % _COLLECT_EVERY == 0:
         gc.collect()
@@ -79,7 +74,7 @@ def _tidily(history: Callable[[int], Result], seed: int) -> Result:
 
 def _rides(kind: str, first: int, count: int, jobs: int) -> Iterator[Outcome]:
     seeds = range(first, first + count)
-    with multiprocessing.get_context("spawn").Pool(jobs, _quiet_worker) as pool:
+    with multiprocessing.get_context("spawn").Pool(jobs, gc.disable) as pool:
         yield from pool.imap(partial(_tidily, HISTORIES[kind]), seeds, chunksize=10)
 
 
@@ -143,49 +138,31 @@ def caught(seed: int, mutant: Mutant) -> str | None:
     return ride(seed).violation
 
 
-def hunt(name: str, limit: int) -> Catch:
-    """The first seed below `limit` that exposes a mutant."""
-    mutant = Mutant[name]
-    gc.disable()
-    with mutated(mutant):
-        return first_catch(name, limit, partial(_tidily, partial(caught, mutant=mutant)))
-
-
-def hunt_in_reforms(name: str, limit: int) -> Catch:
-    """As `hunt`, for a safeguard of changing files and voters."""
-    mutant = reform_mutants.Mutant[name]
-    history = _AIMED_AT_REFORMS.get(mutant, lambda seed: reform.ride(seed).violation)
-    gc.disable()
-    with reform_mutants.mutated(mutant):
-        return first_catch(name, limit, partial(_tidily, history))
-
-
 def caught_in_heirs(seed: int, mutant: heirs.Mutant) -> str | None:
     """As `caught`, for a safeguard of the hand-over."""
     return forgotten_by_heirs(seed) if mutant is heirs.Mutant.NO_PROMISES else heirs.ride(seed).violation
 
 
-def hunt_in_heirs(name: str, limit: int) -> Catch:
-    """As `hunt`, for a safeguard of the hand-over."""
-    mutant = heirs.Mutant[name]
-    gc.disable()
-    with heirs.mutated(mutant):
-        return first_catch(name, limit, partial(_tidily, partial(caught_in_heirs, mutant=mutant)))
+def caught_in_reforms(seed: int, mutant: reform_mutants.Mutant) -> str | None:
+    """As `caught`, for a safeguard of changing files and voters."""
+    return _AIMED_AT_REFORMS[mutant](seed) if mutant in _AIMED_AT_REFORMS else reform.ride(seed).violation
 
 
-def hunt_in_failing(name: str, limit: int) -> Catch:
-    """As `hunt`, for a safeguard against commands that fail."""
-    gc.disable()
-    with failing.mutated(failing.Mutant[name]):
-        return first_catch(name, limit, partial(_tidily, lambda seed: failing.ride(seed).violation))
-
-
-HUNTS: dict[type[StrEnum], Callable[[str, int], Catch]] = {
-    Mutant: hunt,
-    failing.Mutant: hunt_in_failing,
-    reform_mutants.Mutant: hunt_in_reforms,
-    heirs.Mutant: hunt_in_heirs,
+HUNTS: dict[type[StrEnum], tuple[Callable[..., Any], Callable[..., str | None]]] = {
+    Mutant: (mutated, caught),
+    failing.Mutant: (failing.mutated, lambda seed, _: failing.ride(seed).violation),
+    reform_mutants.Mutant: (reform_mutants.mutated, caught_in_reforms),
+    heirs.Mutant: (heirs.mutated, caught_in_heirs),
 }
+"""For each kind of mutant: what puts it in force, and what exposes it."""
+
+
+def hunt(mutant: StrEnum, limit: int) -> Catch:
+    """The first seed below `limit` that exposes a mutant."""
+    in_force, exposes = HUNTS[type(mutant)]
+    gc.disable()
+    with in_force(mutant):
+        return first_catch(limit, partial(_tidily, lambda seed: exposes(seed, mutant)))
 
 
 def show(results: dict[str, Any]) -> None:
@@ -208,13 +185,9 @@ def passed(results: dict[str, Any]) -> bool:
 
 def main() -> int:
     """Run what was asked for; parts that were not asked for keep their figures in the JSON file."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=20_000, help="histories of each kind to ride (0: none)")
+    parser = options_for(__doc__, seeds=20_000)
     parser.add_argument("--minutes", type=float, default=math.inf, help="ride each kind for no longer than this")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=1, help="processes")
     parser.add_argument("--takeovers", type=int, default=200, help="runs for each kind of loss (0: none)")
-    parser.add_argument("--mutants", action="store_true", help="hunt every mutant")
     parser.add_argument("--limit", type=int, default=5_000, help="seeds to hunt a mutant with")
     parser.add_argument("--name", default="simulate", help="of the JSON file")
     options = parser.parse_args()
@@ -226,13 +199,11 @@ def main() -> int:
         for kind in HISTORIES:
             results[kind] = storms(kind, options.first, options.seeds, options.jobs, options.minutes * 60)
     if options.mutants:
-        results["mutants"] = {}
-        for mutants, hunter in HUNTS.items():
-            results["mutants"] |= hunt_all(mutants, hunter, options.limit, options.jobs)
+        results["mutants"] = hunt_all(chain(*HUNTS), hunt, options.limit, options.jobs)
     parts = (*HISTORIES, "takeover", "mutants")
     path = publish(options.name, {name: results[name] for name in parts if name in results})
     show(results)
-    print(f"\nwritten to {path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path}")
+    print(f"\nwritten to {path}")
     return 0 if passed(results) else 1
 
 

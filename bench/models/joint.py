@@ -10,7 +10,6 @@ code is 0 only if no promise was broken, the database always came back by itself
 
 from __future__ import annotations
 
-import argparse
 import math
 import multiprocessing
 import sys
@@ -18,7 +17,7 @@ import time
 from functools import partial
 from typing import Any
 
-from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
+from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, options_for, short
 from bench.report import publish, spread, table
 from tests.sim.joint.history import JointOutcome, formed, play, storms
 from tests.sim.joint.mutants import JointMutant, exposed
@@ -46,19 +45,15 @@ def campaign(seeds: range, jobs: int, seconds: float) -> dict[str, object]:
     }
 
 
-def hunt(name: str, limit: int) -> Catch:
+def hunt(mutant: JointMutant, limit: int) -> Catch:
     """The first seed below `limit` that exposes a mutant."""
-    return first_catch(name, limit, partial(exposed, JointMutant[name]))
+    return first_catch(limit, partial(exposed, mutant))
 
 
 def main() -> int:
     """Run what was asked for."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=5000, help="histories to play")
+    parser = options_for(__doc__, seeds=5000)
     parser.add_argument("--minutes", type=float, default=math.inf, help="play for no longer than this")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--mutants", action="store_true", help="hunt every mutant")
     parser.add_argument("--show", type=int, metavar="SEED", help="play only this one, and print what happens")
     options = parser.parse_args()
     if options.show is not None:

@@ -11,7 +11,6 @@ pair recovered and every mutant was caught.
 
 from __future__ import annotations
 
-import argparse
 import json
 import multiprocessing
 import statistics
@@ -19,10 +18,9 @@ import sys
 import time
 from collections import Counter
 from functools import partial
-from pathlib import Path
 from typing import Any
 
-from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, short
+from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, options_for, short
 from bench.report import RESULTS, publish, table
 from tests.sim.mirror.mutants import ModelFault, Mutant, mutated
 from tests.sim.mirror.storm import Outcome, play
@@ -62,10 +60,10 @@ def caught(seed: int) -> str | None:
     return outcome.violation or outcome.stuck
 
 
-def hunt(name: str, limit: int) -> Catch:
+def hunt(mutant: Mutant | ModelFault, limit: int) -> Catch:
     """The first seed below `limit` that exposes a mutant, or a fault of the model."""
-    with mutated(Mutant[name] if name in Mutant.__members__ else ModelFault[name]):
-        return first_catch(name, limit, caught)
+    with mutated(mutant):
+        return first_catch(limit, caught)
 
 
 def show(results: dict[str, Any]) -> None:
@@ -88,12 +86,8 @@ def passed(results: dict[str, Any]) -> bool:
 
 def main() -> int:
     """Run what was asked for; parts that were not asked for keep their figures in the JSON file."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=40_000, help="histories to play (0: none)")
+    parser = options_for(__doc__, seeds=40_000)
     parser.add_argument("--aimed", type=int, default=2_000, help="histories with aimed faults (0: none)")
-    parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=1, help="processes")
-    parser.add_argument("--mutants", action="store_true", help="hunt every mutant, and every fault of the model")
     parser.add_argument("--limit", type=int, default=5_000, help="seeds to hunt a mutant with")
     options = parser.parse_args()
     known = RESULTS / "mirror_model.json"
@@ -106,7 +100,7 @@ def main() -> int:
         results |= {part: hunt_all(each, hunt, options.limit, options.jobs) for part, each in HUNTED.items()}
     path = publish("mirror_model", {name: results[name] for name in ("histories", "aimed", *HUNTED) if name in results})
     show(results)
-    print(f"written to {path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path}")
+    print(f"written to {path}")
     return 0 if passed(results) else 1
 
 

@@ -8,12 +8,11 @@ The exit code is 0 only if every history was linearizable and every mutant was c
 
 from __future__ import annotations
 
-import argparse
 import multiprocessing
 import sys
 from collections import Counter
 
-from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all
+from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, options_for
 from bench.report import table
 from tests.sim.patching import patched
 from tests.sim.register_mutants import PATCHES, RegisterMutant
@@ -38,21 +37,19 @@ def caught(seed: int) -> str | None:
     return None
 
 
-def hunt(name: str, limit: int) -> Catch:
+def hunt(mutant: RegisterMutant, limit: int) -> Catch:
     """The first seed below `limit` that exposes a mutant."""
-    with patched(PATCHES[RegisterMutant[name]]):
-        return first_catch(name, limit, caught)
+    with patched(PATCHES[mutant]):
+        return first_catch(limit, caught)
 
 
 def main() -> int:
     """Run what was asked for."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seeds", type=int, default=5000)
-    parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--mutants", action="store_true")
+    parser = options_for(__doc__, seeds=5000, jobs=2)
     arguments = parser.parse_args()
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
     with multiprocessing.get_context("spawn").Pool(arguments.jobs) as pool:
-        total = sum(pool.imap_unordered(play, range(arguments.seeds), chunksize=20), Counter(wrong=0))
+        total = sum(pool.imap_unordered(play, seeds, chunksize=20), Counter(wrong=0))
     print(table((f"{arguments.seeds} histories", ""), sorted(total.items())))
     found = hunt_all(RegisterMutant, hunt, 1000, arguments.jobs) if arguments.mutants else {}
     print(catches(found) if found else "")

@@ -22,6 +22,8 @@ from farmd.filter.control import Filter, purge
 from farmd.filter.hash import bucket_of
 from farmd.filter.kernel import FilterLink
 from farmd.filter.planes import KernelPlanes
+from farmd.host.net import interfaces
+from farmd.host.net.link_ioctl import number_of
 from farmd.model.buckets import NO_OWNERS, assign, plane_of
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
@@ -140,12 +142,8 @@ def _wired(name: str, hub: Namespace, owns: Callable[[IPv4Address], bool] | None
         node.shell("ethtool -K eth0 gro on")  # or a veth without XDP takes no frames, only socket buffers
         node.ip(f"addr add {VIP}/32 dev lo")
         node.shell(f"nft {_INPUT}")
-        yield Decider(name, node, _index(hub, end), owns)
+        yield Decider(name, node, hub.run(number_of, end), owns)
 
 
 def _facts(made: Decider) -> InterfaceFacts:
-    return InterfaceFacts("eth0", _index(made.node, "eth0"), bytes.fromhex(MAC.replace(":", "")), "veth", "veth", 1500)
-
-
-def _index(where: Namespace, device: str) -> int:
-    return int(where.ip(f"-o link show {device}").split(":")[0])
+    return made.node.run(interfaces.facts, ["eth0"])[0]

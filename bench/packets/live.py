@@ -16,9 +16,9 @@ import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from types import TracebackType
 
 from farmd.base.errors import FarmError
+from farmd.base.net.checksum import internet_checksum
 from farmd.filter.kernel import FilterLink, Loaded, Program, load
 from tests.unit.namespaces import Namespace
 
@@ -81,7 +81,7 @@ class Sender:
     def __enter__(self) -> Sender:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(self, *_: object) -> None:
         self._link.close()
         self._feed.close()
         self._memory.close()
@@ -100,11 +100,8 @@ def fixed_sums(frame: bytes) -> tuple[int, int]:
     return _folded(ip), _folded(pseudo + tcp)
 
 
-def _folded(data: bytes | bytearray) -> int:
-    total: int = sum(struct.unpack(f"={len(data) // 2}H", data))
-    while total > 0xFFFF:
-        total = (total & 0xFFFF) + (total >> 16)
-    return total
+def _folded(data: bytearray) -> int:
+    return socket.htons(internet_checksum(bytes(data)) ^ 0xFFFF)
 
 
 def packed(clients: Sequence[int]) -> bytes:
