@@ -73,12 +73,12 @@ def key_file(path: Path) -> KeyFacts:
     return KeyFacts(str(path), mode, "")
 
 
-def daemon_states(config: ClusterConfig) -> dict[str, str] | None:
-    """The state of each member, as farmd here sees it; None if farmd does not answer."""
+def daemon_states(config: ClusterConfig) -> dict[str, str]:
+    """The state of each member, as farmd here sees it; empty if farmd does not answer."""
     try:
         status = Client(config.api_socket, _API_TIMEOUT_S).status().data
     except FarmError:
-        return None
+        return {}
     return {member["name"]: member["state"] for member in status["members"]}
 
 
@@ -140,12 +140,12 @@ def peers(config: FarmConfig) -> list[PeerFacts]:
     return asyncio.run(_ask_peers(config, others, states))
 
 
-async def _ask_peers(config: FarmConfig, others: list[Member], states: dict[str, str] | None) -> list[PeerFacts]:
+async def _ask_peers(config: FarmConfig, others: list[Member], states: dict[str, str]) -> list[PeerFacts]:
     return list(await asyncio.gather(*(_ask_peer(config, other, states) for other in others)))
 
 
-async def _ask_peer(config: ClusterConfig, peer: Member, states: dict[str, str] | None) -> PeerFacts:
-    state = None if states is None else states.get(peer.name)
+async def _ask_peer(config: ClusterConfig, peer: Member, states: dict[str, str]) -> PeerFacts:
+    state = states.get(peer.name)
     if state in HEARD:
         return PeerFacts(peer.name, state, ())
     silent, unasked = [], []

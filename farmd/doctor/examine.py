@@ -26,11 +26,13 @@ from farmd.doctor import (
 from farmd.doctor.facts import VipFacts
 from farmd.doctor.finding import Diagnosis, found, of_error, of_problem, ok
 from farmd.filter import lone_fence
+from farmd.findings.catalogue.doctor import MIRROR_UNCHECKED, MIRROR_WOULD_NOT_RESTART
 from farmd.findings.catalogue.footprint import STANDBY_LACKS
 from farmd.findings.catalogue.health import SERVICE_AT_RISK, SERVICE_DOWN
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
+from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
 from farmd.findings.catalogue.tools import FLOOD_TEST_NOT_NEEDED
-from farmd.findings.finding import Severity
+from farmd.findings.finding import Severity, parts_of
 from farmd.findings.verdict import ServiceState
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
@@ -76,14 +78,15 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
         for each in ask_farm.mirrors(server.api_socket):
             yield farm.mirror(each)
             if folders := each.get("outside"):
-                yield farm.data_outside(each["name"], folders)
+                yield found("mirror", LINK_LEAVES_MIRROR(mirror=each["name"], folders=folders))
             if each["role"] != "stopped" and (mistake := ask_farm.mirror_mistake(server.state_dir, each["name"])):
-                yield farm.miswritten_mirror(each["name"], mistake)
+                # The mirror runs on, so nobody would notice before the next boot.
+                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=each["name"], **parts_of(mistake)))
     except FarmError as error:
         names = ask_farm.mirror_names(server.state_dir)
         if is_in_farm or names:
             yield farm.silent_daemon(error, has_run=ask_farm.has_run(server.state_dir))
-            yield from map(farm.unasked_mirror, names)
+            yield from (found("mirror", MIRROR_UNCHECKED(mirror=name)) for name in names)
 
 
 def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]:

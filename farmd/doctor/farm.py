@@ -24,8 +24,6 @@ from farmd.findings.catalogue.doctor import (
     MIRROR_COVER_FAILED,
     MIRROR_NOT_SERVING,
     MIRROR_ONE_COPY,
-    MIRROR_UNCHECKED,
-    MIRROR_WOULD_NOT_RESTART,
     PEER_NOT_SERVING,
     PEER_UNCHECKED,
     PEER_UNHEARD,
@@ -35,7 +33,7 @@ from farmd.findings.catalogue.doctor import (
     VIP_ON_OTHER_HOST,
     VIP_WITHOUT_FILTER,
 )
-from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR, MIRROR_STOPPED
+from farmd.findings.catalogue.mirrors import MIRROR_STOPPED
 from farmd.host.firewall.control import FirewallData
 from farmd.host.net.addresses import VIP_HOMES
 from farmd.model.answers import MirrorData
@@ -146,24 +144,6 @@ def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
     if not has_run:
         return found("farmd", FARMD_NEVER_STARTED())
     return found("farmd", FARMD_NOT_ANSWERING(subject=error.subject))
-
-
-def unasked_mirror(name: str) -> Diagnosis:
-    """Doctor asks mirrors through farmd."""
-    return found("mirror", MIRROR_UNCHECKED(mirror=name))
-
-
-def miswritten_mirror(name: str, error: FarmError) -> Diagnosis:
-    """A mirror runs on with a mistake in its mirror.toml, so nobody would notice before the next boot."""
-    return found(
-        "mirror",
-        MIRROR_WOULD_NOT_RESTART(mirror=name, subject=error.subject, cause=error.cause, remedy=error.next_step),
-    )
-
-
-def data_outside(name: str, folders: list[str]) -> Diagnosis:
-    """The copy of a mirror that is in sync is useless if the application also needs data outside of it."""
-    return found("mirror", LINK_LEAVES_MIRROR(mirror=name, folders=folders))
 
 
 def mirror(status: MirrorData) -> Diagnosis:

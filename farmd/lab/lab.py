@@ -18,6 +18,7 @@ from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
+from farmd.base.files.durable import replace_file
 from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.client import Client
 from farmd.config.farm.values import AttachMode, Delivery, Profile
@@ -448,9 +449,7 @@ def _state_file(plan: LabPlan) -> Path:
 
 def _write_plan(plan: LabPlan) -> None:
     fields = {key: value for key, value in asdict(plan).items() if key not in ("run_dir", "pin_dir")}
-    temporary = plan.directory / "lab.json.new"
-    temporary.write_text(json.dumps(fields, indent=2) + "\n")
-    temporary.replace(_state_file(plan))
+    replace_file(_state_file(plan), f"{json.dumps(fields, indent=2)}\n".encode(), mode=0o644)
 
 
 def _read_plan(like: LabPlan) -> LabPlan | None:

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from farmd.base import libc, programs
+from farmd.base.files.handles import scoped
 from farmd.findings.catalogue.lab import (
     LAB_LACKS_TOOLS,
     LAB_NEEDS_ROOT,
@@ -177,23 +178,15 @@ def processes(namespace: str) -> list[Process]:
 
 def send_signal(namespace: str, process: Process, number: signal.Signals) -> bool:
     """Signal a process if it still lives in that namespace; whether it did. The pid cannot be another's by now."""
-    try:
-        handle = os.pidfd_open(process.pid)
-    except ProcessLookupError:
-        return False
-    try:
+    with contextlib.suppress(ProcessLookupError), scoped(os.pidfd_open(process.pid)) as handle:
         # The handle pins the process; only now is it safe to ask whose namespace it is in.
         if _inode(process.pid) != (NETNS_DIR / namespace).stat().st_ino:
             return False
         signal.pidfd_send_signal(handle, number)
-    except ProcessLookupError:
-        return False
-    else:
         if number == signal.SIGKILL:
-            _wait_end(handle, seconds=5)
+            ends_within(handle, seconds=5)
         return True
-    finally:
-        os.close(handle)
+    return False
 
 
 def clear(namespace: str, *, seconds: float = 10) -> None:
@@ -256,7 +249,8 @@ def _describe(pid: int) -> Process | None:
     return Process(pid, part, stopped=state == "T")
 
 
-def _wait_end(handle: int, *, seconds: float) -> None:
+def ends_within(handle: int, *, seconds: float) -> bool:
+    """Wait for the process of a pidfd, and return whether it has ended."""
     poller = select.poll()
     poller.register(handle, select.POLLIN)
-    poller.poll(seconds * 1000)
+    return bool(poller.poll(seconds * 1000))

@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-import select
 import signal
 import struct
 import subprocess
@@ -255,9 +254,7 @@ def kill_server(namespace: str, *, seconds: float = 20) -> None:
         scoped(os.pidfd_open(pid)) as first,
     ):
         signal.pidfd_send_signal(first, signal.SIGKILL)
-        ended = select.poll()  # Process 1 ends after all the others.
-        ended.register(first, select.POLLIN)
-        if not ended.poll(seconds * 1000):
+        if not netns.ends_within(first, seconds=seconds):  # Process 1 ends after all the others.
             raise LAB_SERVER_HANGS.error(namespace=namespace)
 
 

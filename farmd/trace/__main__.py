@@ -25,18 +25,11 @@ from farmd.trace import tracer
 
 def main(argv: Sequence[str]) -> int:
     """Trace as `argv` says; 0 if the trace ran to one of its bounds."""
-    arguments = _parse(argv)
-    options = tracer.TraceRequest(
-        client=arguments.client,
-        vip=arguments.vip,
-        verdicts=frozenset(arguments.verdict or Verdict),
-        rate=arguments.rate,
-        seconds=arguments.seconds,
-        limit=arguments.limit,
-        pcap=arguments.pcap,
-    )
+    options = vars(_parse(argv))
+    path = options.pop("config")
+    verdicts = frozenset(options.pop("verdict") or Verdict)
     try:
-        tracer.run(reader.load(arguments.config), options, _emit)
+        tracer.run(reader.load(path), tracer.TraceRequest(verdicts=verdicts, **options), _emit)
     except FarmError as error:
         _emit({"type": "error", **error_data(error)})
         return 1

@@ -5,8 +5,6 @@ from __future__ import annotations
 
 import struct
 from pathlib import Path
-from types import TracebackType
-from typing import Self
 
 from farmd.base.errors import writing
 
@@ -15,7 +13,7 @@ _ETHERNET = 1
 
 
 class PcapFile:
-    """An open pcap file; also a context manager."""
+    """An open pcap file."""
 
     def __init__(self, path: Path, head_bytes: int) -> None:
         with writing(f"pcap file {path}", "Name a file in a folder that you may write to"):
@@ -29,11 +27,3 @@ class PcapFile:
     def close(self) -> None:
         """Finish the file."""
         self._file.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from farmd.config.farm.values import FarmConfig
@@ -12,7 +12,7 @@ from farmd.filter.reasons import Reason
 from farmd.filter.tap import Sample
 from farmd.model.rules import Address, Rule
 from farmd.trace.packets import Packet, read_frame, read_ip
-from farmd.trace.places import ClientPlace, ClientPlaces
+from farmd.trace.places import ClientPlaces
 from farmd.trace.program import RecordKind
 from farmd.trace.records import Form, TraceRecord, connection
 
@@ -76,7 +76,7 @@ class Sampler:
             "reason": None if sample.reason is None else sample.reason.value,
             "rule": None if rule is None else rule.name,
         }
-        yield TraceLine(sample.at_ns, data | _where(place), sample.head, sample.length)
+        yield TraceLine(sample.at_ns, data | asdict(place), sample.head, sample.length)
 
     def _kernel_event(self, record: TraceRecord) -> Iterator[TraceLine]:
         packet = connection(record.head) if record.form is Form.TUPLE else read_ip(record.head)
@@ -93,7 +93,7 @@ class Sampler:
             detail = detail.lower().replace("_", "-")
         rule = self._rule(packet.target, packet)
         data = _who(_NAMES[record.kind], packet) | {"detail": detail, "rule": rule.name if rule else None}
-        yield TraceLine(record.at_ns, data | _where(self._places.of(packet, rule)))
+        yield TraceLine(record.at_ns, data | asdict(self._places.of(packet, rule)))
 
     def _rule(self, vip: Address, packet: Packet) -> Rule | None:
         for rule in self._config.rules:
@@ -113,7 +113,3 @@ def _who(kind: str, packet: Packet) -> dict[str, Any]:
         "protocol": packet.protocol,
         "flags": packet.flags,
     }
-
-
-def _where(place: ClientPlace) -> dict[str, Any]:
-    return {"bucket": place.bucket, "group": place.group, "owner": place.owner}

@@ -11,7 +11,7 @@ import os
 import struct
 import time
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
@@ -68,7 +68,7 @@ def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
         raise NO_SUCH_VIP.error(vip=options.vip, known=", ".join(map(str, config.vips)))
     with ExitStack() as stack:
         tap = stack.enter_context(Tap(config.pin_dir, _wanted_packets(options)))
-        pcap = None if options.pcap is None else stack.enter_context(PcapFile(options.pcap, HEAD_BYTES))
+        pcap = None if options.pcap is None else stack.enter_context(closing(PcapFile(options.pcap, HEAD_BYTES)))
         types = btf.running_kernel()
         modes = _modes(config)
         probes, headers = _compile(types, options, vips, at_tc=AttachMode.TC in modes.values())

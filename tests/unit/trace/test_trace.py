@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import struct
+from contextlib import closing
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -247,7 +248,7 @@ def test_pace() -> None:
 
 def test_the_pcap_is_readable_by_others(tmp_path: Path) -> None:
     frame = bytes(ETHER / SYN)
-    with PcapFile(tmp_path / "t.pcap", HEAD_BYTES) as file:
+    with closing(PcapFile(tmp_path / "t.pcap", HEAD_BYTES)) as file:
         file.write(1_700_000_000_123_456_789, frame, 900)
     (read,) = rdpcap(str(tmp_path / "t.pcap"))
     assert bytes(read) == frame
