@@ -152,7 +152,7 @@ def holds(folder: str, size_bytes: int) -> str:
 
 
 def origin(folders: Sequence[str]) -> tuple[int, bool]:
-    """For release 80bd2e1d: when the oldest file directly in `folders` was written; whether a program works there.
+    """Return when the oldest file directly in `folders` was written, and whether a program works there.
 
     The time is in microseconds since 1970, 0 if there is no file. Copies of the same data have the same time. For
     that, files dated to a whole second are ignored: they come from packages, and are alike on every server.

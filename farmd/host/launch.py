@@ -133,7 +133,7 @@ class PlainProcesses:
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
         """As a plain process whose log is `output`."""
         if (earlier := self._running.get(unit)) is not None and earlier.poll() is None:
-            raise _under_way(unit)
+            raise UNIT_STILL_RUNS.error(unit=unit)
         await asyncio.to_thread(output.write_bytes, b"")
         await self.start(LastingProcess(unit, module, tuple(words), output))
 
@@ -196,7 +196,7 @@ class SystemdUnits:
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
         """In a unit of its own, without farmd's restrictions."""
         if (await systemd.show(unit)).runs:
-            raise _under_way(unit)
+            raise UNIT_STILL_RUNS.error(unit=unit)
         program = [sys.executable, "-I", "-m", module, *words]
         argv = systemd.detached(program, f"farmd: {unit.removeprefix('farm-')}", unit, output)
         if failure := (await command.run(argv, "Use farmctl on a server instead")).failure:
@@ -205,7 +205,3 @@ class SystemdUnits:
     async def end(self, program: LastingProcess) -> None:
         """Do what `systemctl kill` does."""
         await systemd.kill(program.unit)
-
-
-def _under_way(unit: str) -> FarmError:
-    return UNIT_STILL_RUNS.error(unit=unit)

@@ -7,9 +7,11 @@ import asyncio
 import os
 import time
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import NamedTuple
+
+from farmd.base.files.handles import scoped
 
 _FRESH_S = 0.1
 """Checks that run within this time share one reading of /proc."""
@@ -114,28 +116,17 @@ async def end_of(pid: int) -> None:
 async def any_end(pids: Sequence[int]) -> None:
     """Returns when one of these processes has ended; never if `pids` is empty."""
     loop = asyncio.get_running_loop()
-    ended: asyncio.Future[None] = loop.create_future()
-    handles: list[int] = []
-
-    def notice() -> None:
-        if not ended.done():
-            ended.set_result(None)
-
-    try:
+    ended = asyncio.Event()
+    with ExitStack() as handles:
         for pid in pids:
             try:
-                handle = os.pidfd_open(pid)
+                handle = handles.enter_context(scoped(os.pidfd_open(pid)))
             except ProcessLookupError:
-                notice()
+                ended.set()
                 break
             except OSError:  # Too many open files: rely on the caller's periodic check.
                 break
-            handles.append(handle)
-            loop.add_reader(handle, notice)
-        await ended
+            loop.add_reader(handle, ended.set)
+            handles.callback(loop.remove_reader, handle)
+        await ended.wait()
         forget()
-    finally:
-        for handle in handles:
-            loop.remove_reader(handle)
-            with suppress(OSError):
-                os.close(handle)

@@ -9,9 +9,8 @@ import os
 import shutil
 import socket
 from collections.abc import Mapping
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_address
 from pathlib import Path
-from typing import Any
 
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
@@ -29,7 +28,8 @@ from farmd.findings.catalogue.founding import (
 )
 from farmd.host.frames import claims
 from farmd.host.net import interfaces
-from farmd.host.net.netlink import talk
+from farmd.host.net.addresses import with_networks
+from farmd.host.net.netlink import refusals, talk
 from farmd.joining import certificates
 from farmd.model.rules import Address
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, FARM_TOML, KEYS, ClusterFiles
@@ -173,15 +173,11 @@ def own_addresses() -> list[Address]:
 
 
 def _interfaces() -> list[IPv4Interface | IPv6Interface]:
-    held = talk("network addresses", lambda route: list(route.get_addr()))
-    return [ip_interface(f"{one.get('local') or one.get('address')}/{one['prefixlen']}") for one in held]
+    with refusals("network addresses"):
+        return [address for address, _ in with_networks()]
 
 
 def gateway() -> Address | None:
     """The router of the IPv4 default route."""
-
-    def ask(route: Any) -> Address | None:
-        found = [each.get("gateway") for each in route.get_default_routes(family=2)]
-        return next((ip_address(each) for each in found if each), None)
-
-    return talk("default route", ask)
+    routes = talk("default route", lambda route: list(route.get_default_routes(family=socket.AF_INET)))
+    return next((ip_address(router) for each in routes if (router := each.get("gateway"))), None)

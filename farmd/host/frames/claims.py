@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.base.errors import KernelError, reason
+from farmd.base.errors import reason
 from farmd.base.net.packet_socket import PacketSocket, arriving, queued
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.findings.catalogue.system import CANNOT_ASK_ABOUT_VIPS
@@ -57,15 +58,10 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
     extended: list[Instruction] = []
     for header in neighbour.EXTENSIONS:
         extended += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
-    ears: list[socket.socket] = []
-    try:
-        ears.append(hear(interface, neighbour.ETH_P_ARP, arp))
-        for program in (discovery, extended):
-            ears.append(hear(interface, neighbour.ETH_P_IPV6, program))
-    except KernelError:
-        for ear in ears:
-            ear.close()
-        raise
+    programs = [(neighbour.ETH_P_ARP, arp), (neighbour.ETH_P_IPV6, discovery), (neighbour.ETH_P_IPV6, extended)]
+    with ExitStack() as undo:
+        ears = [undo.enter_context(hear(interface, protocol, program)) for protocol, program in programs]
+        undo.pop_all()
     return ears
 
 

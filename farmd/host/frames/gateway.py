@@ -94,11 +94,9 @@ async def _ask(
     loop = asyncio.get_running_loop()
     for attempt in range(ATTEMPTS):
         await loop.sock_sendall(link, questions[attempt % 2])
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s / ATTEMPTS):
                 while not answers(await loop.sock_recv(link, _FRAME_BYTES)):
                     pass
-        except TimeoutError:
-            continue
-        return True
+            return True
     return False

@@ -8,9 +8,9 @@ import struct
 from collections.abc import Iterator
 from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 
-from farmd.base.errors import FarmError, reason
+from farmd.base.errors import reason
 from farmd.findings.catalogue.system import ADDRESSES_NOT_LISTED
-from farmd.host.net.dumps import attributes, dump
+from farmd.host.net.dumps import dump, fields
 from farmd.model.rules import Address
 
 _MESSAGE = struct.Struct("=BBBBI")
@@ -33,7 +33,7 @@ def places() -> dict[Address, tuple[str, ...]]:
             if names.get(ifindex) != BGP_SIGNAL:
                 found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
     except OSError as error:
-        raise _unlisted(error) from error
+        raise ADDRESSES_NOT_LISTED.error(cause=reason(error)) from error
     return found
 
 
@@ -62,17 +62,13 @@ def beyond_host() -> set[Address]:
     try:
         return {address for address, _, _, scope in _read() if scope < SCOPE_HOST}
     except OSError as error:
-        raise _unlisted(error) from error
-
-
-def _unlisted(error: OSError) -> FarmError:
-    return ADDRESSES_NOT_LISTED.error(cause=reason(error))
+        raise ADDRESSES_NOT_LISTED.error(cause=reason(error)) from error
 
 
 def _read() -> Iterator[tuple[Address, int, int, int]]:
     for data, start, end in dump(socket.NETLINK_ROUTE, _GET_ADDRESS, bytes(_MESSAGE.size)):
         _, prefix, _, scope, ifindex = _MESSAGE.unpack_from(data, start)
-        values = {kind: data[begin:until] for kind, begin, until in attributes(data, start + _MESSAGE.size, end)}
+        values = fields(data, start + _MESSAGE.size, end)
         # On a point-to-point link IFA_ADDRESS is the peer's; IFA_LOCAL is ours.
         if packed := values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS):
             yield ip_address(packed), prefix, ifindex, scope

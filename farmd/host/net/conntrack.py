@@ -9,21 +9,20 @@ from __future__ import annotations
 
 import errno
 import socket
-import struct
 from collections.abc import Collection, Iterator
-from contextlib import AbstractContextManager, contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.base.errors import reason
+from farmd.base.lack import may_be_gone
 from farmd.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
-from farmd.host.net.dumps import HEADER, attributes, dump
+from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
 from farmd.model.rules import Address, ClientConnection
 
 _NETLINK_NETFILTER = 12
 _GET = 1 << 8 | 1
 """NFNL_SUBSYS_CTNETLINK, IPCTNL_MSG_CT_GET."""
-_ENTRY, _DELETE, _REQUEST = 1 << 8, 1 << 8 | 2, 1
+_DELETE = 1 << 8 | 2
 _NFGENMSG_BYTES = 4
 _NESTED = 1 << 15
 _ORIGINAL, _REPLY = 1, 2
@@ -71,14 +70,14 @@ def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[
 
 def forget(one: ClientConnection) -> None:
     """Have the kernel forget a connection that NAT passes on; nothing happens if it knows none."""
-    with _request(_DELETE, one):
-        pass
+    with may_be_gone():
+        change(_NETLINK_NETFILTER, _DELETE, _about(one))
 
 
 def forget_all() -> None:
     """Have the kernel forget every connection of this network namespace, as a boot does."""
-    with _socket_with_request(_DELETE, bytes(_NFGENMSG_BYTES)):
-        pass
+    with may_be_gone():
+        change(_NETLINK_NETFILTER, _DELETE, bytes(_NFGENMSG_BYTES))
 
 
 def forget_if_begun_here(one: ClientConnection) -> bool:
@@ -87,39 +86,24 @@ def forget_if_begun_here(one: ClientConnection) -> bool:
     Returns whether that was so. Raises OSError.
     """
     outward = ClientConnection(one.vip, one.vip_port, one.client, one.client_port)
-    with _request(_GET, outward) as link:  # The kernel finds an entry by either direction.
-        data = link.recv(4096, socket.MSG_DONTWAIT)
-    if HEADER.unpack_from(data)[1] != _ENTRY:
-        return False
-    for kind, begin, until in attributes(data, HEADER.size + _NFGENMSG_BYTES, len(data)):
-        if kind == _ORIGINAL:
-            addresses, ports = _tuple(data, begin, until)
+    with may_be_gone():  # The kernel finds an entry by either direction.
+        for data, start, end in dump(_NETLINK_NETFILTER, _GET, _about(outward), REQUEST):
+            addresses, ports = _tuple(fields(data, start + _NFGENMSG_BYTES, end)[_ORIGINAL])
             if (_first(addresses, _FROM), ports[_FROM_PORT]) == (one.vip.packed, one.vip_port.to_bytes(2, "big")):
                 forget(outward)
                 return True
     return False
 
 
-def _request(verb: int, one: ClientConnection) -> AbstractContextManager[socket.socket]:
-    """A socket on which `verb` has been sent for this connection."""
+def _about(one: ClientConnection) -> bytes:
+    """Return the body of a request that names this connection."""
     version6 = one.vip.version == 6
-    addresses = _attribute(_FROM[version6], one.client.packed) + _attribute(_TO[version6], one.vip.packed)
+    addresses = attribute(_FROM[version6], one.client.packed) + attribute(_TO[version6], one.vip.packed)
     ports = ((_FROM_PORT, one.client_port), (_TO_PORT, one.vip_port))
-    transport = _attribute(_NUMBER, _TCP) + b"".join(_attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
-    ends = _attribute(_NESTED | _ADDRESSES, addresses) + _attribute(_NESTED | _TRANSPORT, transport)
+    transport = attribute(_NUMBER, _TCP) + b"".join(attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
+    ends = attribute(_NESTED | _ADDRESSES, addresses) + attribute(_NESTED | _TRANSPORT, transport)
     family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")
-    return _socket_with_request(verb, family + _attribute(_NESTED | _ORIGINAL, ends))
-
-
-@contextmanager
-def _socket_with_request(verb: int, question: bytes) -> Iterator[socket.socket]:
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_NETFILTER) as link:
-        link.send(HEADER.pack(HEADER.size + len(question), verb, _REQUEST, 1, 0) + question)
-        yield link
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
+    return family + attribute(_NESTED | _ORIGINAL, ends)
 
 
 def ipvs_untracked() -> bool:
@@ -142,46 +126,42 @@ def _question() -> bytes:
     everything = bytes(_NFGENMSG_BYTES)
     if _IPVS_TRACKS.exists() and _IPVS_TRACKS.read_text().strip() != "0":
         return everything
-    return everything + _attribute(_STATUS, _DST_NAT) + _attribute(_STATUS_MASK, _DST_NAT)
+    return everything + attribute(_STATUS, _DST_NAT) + attribute(_STATUS_MASK, _DST_NAT)
 
 
 def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientConnection, bytes | None]]:
-    tcp = _attribute(_NUMBER, _TCP)
+    tcp = attribute(_NUMBER, _TCP)
     for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
         if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
             continue  # Searching takes a fraction of the time that parsing does.
-        places = {kind: (begin, until) for kind, begin, until in attributes(data, start + _NFGENMSG_BYTES, end)}
-        if _ORIGINAL not in places or _REPLY not in places:
+        entry = fields(data, start + _NFGENMSG_BYTES, end)
+        if _ORIGINAL not in entry or _REPLY not in entry:
             continue
-        asked, ports = _tuple(data, *places[_ORIGINAL])
+        asked, ports = _tuple(entry[_ORIGINAL])
         vip = _first(asked, _TO)
-        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(data, places)) not in states:
+        if vip not in vips or ports.get(_NUMBER) != _TCP or (state := _state(entry)) not in states:
             continue
-        answering, its_ports = _tuple(data, *places[_REPLY])
+        answering, its_ports = _tuple(entry[_REPLY])
         if (_first(answering, _FROM), its_ports[_FROM_PORT]) != (vip, ports[_TO_PORT]):
             client_port, port = (int.from_bytes(ports[one], "big") for one in (_FROM_PORT, _TO_PORT))
             client = ip_address(_first(asked, _FROM))
             yield ClientConnection(client, client_port, ip_address(vip), port), state
 
 
-def _state(data: bytes, places: dict[int, tuple[int, int]]) -> bytes | None:
+def _state(entry: _Fields) -> bytes | None:
     """The TCP state of an entry: entries outlive their connections by minutes."""
-    if _STATE not in places:  # A flowtable takes only established connections, and gives them back at a FIN or reset.
-        status = int.from_bytes(data[slice(*places.get(_STATUS, (0, 0)))], "big")
+    if _STATE not in entry:  # A flowtable takes only established connections, and gives them back at a FIN or reset.
+        status = int.from_bytes(entry.get(_STATUS, b""), "big")
         return _ESTABLISHED if status & _OFFLOADED else None
-    tcp = next((begin, until) for _, begin, until in attributes(data, *places[_STATE]))
-    return _fields(data, *tcp).get(_TCP_STATE)
+    tcp, *_ = fields(entry[_STATE]).values()
+    return fields(tcp).get(_TCP_STATE)
 
 
-def _tuple(data: bytes, start: int, end: int) -> tuple[_Fields, _Fields]:
+def _tuple(data: bytes) -> tuple[_Fields, _Fields]:
     """Addresses and transport of one direction."""
-    parts = {kind: _fields(data, begin, until) for kind, begin, until in attributes(data, start, end)}
-    return parts.get(_ADDRESSES, {}), parts.get(_TRANSPORT, {})
+    parts = fields(data)
+    return fields(parts.get(_ADDRESSES, b"")), fields(parts.get(_TRANSPORT, b""))
 
 
-def _fields(data: bytes, start: int, end: int) -> _Fields:
-    return {kind: data[begin:until] for kind, begin, until in attributes(data, start, end)}
-
-
-def _first(fields: _Fields, kinds: tuple[int, int]) -> bytes:
-    return fields.get(kinds[0]) or fields.get(kinds[1], b"")
+def _first(addresses: _Fields, kinds: tuple[int, int]) -> bytes:
+    return addresses.get(kinds[0]) or addresses.get(kinds[1], b"")

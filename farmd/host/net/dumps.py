@@ -15,6 +15,7 @@ ERROR = struct.Struct("=i")
 """The start of `struct nlmsgerr`: 0, or a negative error number."""
 _ERROR, _DONE = 2, 3
 REQUEST, _REQUEST_DUMP = 0x1, 0x301
+_ACKNOWLEDGE = 0x4
 _RECEIVE_BYTES = 1 << 16
 _KIND = 0x3FFF
 """Masks an attribute's type: without the flags for nested attributes and for network order."""
@@ -33,19 +34,33 @@ def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) 
                 if answer == _DONE:
                     return
                 if answer == _ERROR:
-                    code = -ERROR.unpack_from(data, start + HEADER.size)[0]
-                    raise OSError(code, os.strerror(code))
+                    if code := -ERROR.unpack_from(data, start + HEADER.size)[0]:
+                        raise OSError(code, os.strerror(code))
+                    return  # An acknowledgement.
                 yield data, start + HEADER.size, start + length
                 if flags == REQUEST:
                     return  # No end follows a single answer.
                 start += (length + 3) & ~3
 
 
-def attributes(data: bytes, start: int, end: int) -> Iterator[tuple[int, int, int]]:
-    """The attributes between `start` and `end`, each as (type, begin of its value, end of its value)."""
+def change(protocol: int, kind: int, message: bytes, flags: int = 0) -> None:
+    """Send a request, and read the kernel's acknowledgement. Raises OSError."""
+    list(dump(protocol, kind, message, REQUEST | _ACKNOWLEDGE | flags))
+
+
+def fields(data: bytes, start: int = 0, end: int | None = None) -> dict[int, bytes]:
+    """Return the values of the attributes between `start` and `end`, by type."""
+    found = {}
+    end = len(data) if end is None else end
     while start + _ATTRIBUTE.size <= end:
         size, kind = _ATTRIBUTE.unpack_from(data, start)
         if size < _ATTRIBUTE.size:
-            return
-        yield kind & _KIND, start + _ATTRIBUTE.size, min(start + size, end)
+            break
+        found[kind & _KIND] = data[start + _ATTRIBUTE.size : min(start + size, end)]
         start += (size + 3) & ~3
+    return found
+
+
+def attribute(kind: int, value: bytes) -> bytes:
+    """Return one attribute of a request."""
+    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value + bytes(-len(value) % 4)

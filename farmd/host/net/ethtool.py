@@ -13,7 +13,7 @@ from farmd.host.net.netlink import refused
 
 _SIOCETHTOOL = 0x8946
 _GET_DRIVER = 3
-_DRIVER = struct.Struct("=I32s32s32s32s32s12sIIIII")
+_DRIVER = struct.Struct("=I32s160x")
 """`struct ethtool_drvinfo`: the command, then the driver's name."""
 _GSTRINGS, _GSSET_INFO, _GFEATURES, _GCHANNELS = 0x1B, 0x37, 0x3A, 0x3C
 _SET_FEATURES = 4
@@ -29,7 +29,7 @@ _OLD_NAMES = {"rx-lro": "large-receive-offload"}
 def driver_of(interface: str) -> str:
     """The name of the kernel driver; "" if the interface does not say. Raises KernelError for a lack."""
     try:
-        raw = _ask(interface, _DRIVER.pack(_GET_DRIVER, *[b""] * 6, *[0] * 5))
+        raw = _ask(interface, _DRIVER.pack(_GET_DRIVER, b""))
     except OSError as error:
         if is_lack(error):
             raise refused(f"interface {interface}", error.errno or 0) from error

@@ -8,12 +8,11 @@ import fcntl
 import os
 import socket
 import struct
+from typing import Any
 
 _GET_MAC, _GET_FLAGS, _GET_INDEX, _GET_MTU = 0x8927, 0x8913, 0x8933, 0x8921
 """SIOCGIFHWADDR, SIOCGIFFLAGS, SIOCGIFINDEX, SIOCGIFMTU."""
-_MAC, _FLAGS, _INDEX = struct.Struct("16sH6s16x"), struct.Struct("16sh22x"), struct.Struct("16si20x")
 _UP, _RUNNING, NO_ARP = 0x1, 0x40, 0x80
-_NONE = bytes(6)
 
 
 def index_of(name: str, ask: socket.socket) -> int:
@@ -21,21 +20,12 @@ def index_of(name: str, ask: socket.socket) -> int:
 
     `socket.if_nametoindex` needs a descriptor of its own, and says "no such interface" if it gets none.
     """
-    return _number(_GET_INDEX, name, ask)
+    return _get(_GET_INDEX, "i", name, ask) or 0
 
 
 def mtu_of(name: str, ask: socket.socket) -> int:
     """The MTU of interface `name`; 0 if it is not there."""
-    return _number(_GET_MTU, name, ask)
-
-
-def _number(request: int, name: str, ask: socket.socket) -> int:
-    try:
-        answer = fcntl.ioctl(ask, request, _INDEX.pack(_packed(name), 0))
-    except OSError:
-        return 0
-    number: int = _INDEX.unpack(answer)[1]
-    return number
+    return _get(_GET_MTU, "i", name, ask) or 0
 
 
 def number_of(name: str) -> int:
@@ -48,34 +38,24 @@ def number_of(name: str) -> int:
 
 def mac_of(name: str, ask: socket.socket) -> bytes:
     """The MAC address of interface `name`; six zeros if it is not there."""
-    try:
-        answer = fcntl.ioctl(ask, _GET_MAC, _MAC.pack(_packed(name), 0, _NONE))
-    except OSError:
-        return _NONE
-    mac: bytes = _MAC.unpack(answer)[2]
-    return mac
+    return _get(_GET_MAC, "2x6s", name, ask) or bytes(6)
 
 
 def carrier_of(name: str, ask: socket.socket) -> tuple[bool, bool] | None:
     """Whether interface `name` is switched on, and whether it has a carrier; None if it is not there."""
-    flags = _flags(name, ask)
+    flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else (bool(flags & _UP), bool(flags & _RUNNING))
 
 
 def uses_arp(name: str, ask: socket.socket) -> bool | None:
     """Whether interface `name` asks for its neighbours' MAC addresses, in both IP versions; None if it is not there."""
-    flags = _flags(name, ask)
+    flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else not flags & NO_ARP
 
 
-def _flags(name: str, ask: socket.socket) -> int | None:
+def _get(request: int, form: str, name: str, ask: socket.socket) -> Any:
+    """Return the value behind the name in a `struct ifreq`; None if the interface is not there."""
     try:
-        answer = fcntl.ioctl(ask, _GET_FLAGS, _FLAGS.pack(_packed(name), 0))
+        return struct.unpack_from(form, fcntl.ioctl(ask, request, struct.pack("15s25x", name.encode())), 16)[0]
     except OSError:
         return None
-    flags: int = _FLAGS.unpack(answer)[1]
-    return flags
-
-
-def _packed(name: str) -> bytes:
-    return name.encode()[:15]

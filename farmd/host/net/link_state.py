@@ -6,13 +6,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from socket import AF_INET, AF_INET6
+from socket import AF_INET, AF_INET6, if_indextoname, if_nameindex
 from typing import Any
 
+from farmd.host.net.interfaces import kernel_links
 from farmd.host.net.netlink import talk
 from farmd.model.rules import Address
 
-_IFF_UP, _IFF_LOWER_UP = 0x1, 0x10000
+_UP = 0x1 | 0x10000
+"""IFF_UP and IFF_LOWER_UP."""
 _NTF_SELF = 0x02
 _RTN_LOCAL = 2
 
@@ -28,22 +30,14 @@ class LinkState:
 
 def states() -> dict[str, LinkState]:
     """Every link of this namespace by name. Raises KernelError."""
-    return talk("network interfaces", _states)
-
-
-def _states(route: Any) -> dict[str, LinkState]:
     filters: dict[int, set[bytes]] = {}
-    for entry in route.fdb("dump"):
+    for entry in talk("network interfaces", lambda route: list(route.fdb("dump"))):
         mac = entry.get("lladdr")
         if entry["flags"] & _NTF_SELF and mac:
             filters.setdefault(int(entry["ifindex"]), set()).add(bytes.fromhex(str(mac).replace(":", "")))
     return {
-        str(link.get("ifname")): LinkState(
-            up=link["flags"] & (_IFF_UP | _IFF_LOWER_UP) == _IFF_UP | _IFF_LOWER_UP,
-            promiscuous=bool(link.get("promiscuity")),
-            accepted=frozenset(filters.get(int(link["index"]), ())),
-        )
-        for link in route.get_links()
+        link.name: LinkState(link.flags & _UP == _UP, link.is_promiscuous, frozenset(filters.get(link.index, ())))
+        for link in kernel_links()
     }
 
 
@@ -53,16 +47,12 @@ def is_behind(names: Collection[str]) -> Callable[[Address], bool]:
     For thousands of addresses: the kernel is asked once. Raises KernelError.
     """
     ways = talk("routes", _ways)
-
-    def answer(address: Address) -> bool:
-        return next((name in names for network, name in ways if address in network), False)
-
-    return answer
+    return lambda address: next((name in names for network, name in ways if address in network), False)
 
 
 def _ways(route: Any) -> list[tuple[IPv4Network | IPv6Network, str]]:
     """Every route with one interface, the narrowest first. This server's own addresses are behind `lo`."""
-    links = {link["index"]: str(link.get("ifname")) for link in route.get_links()}
+    links = dict(if_nameindex())
     found = []
     for family, anywhere in ((AF_INET, "0.0.0.0"), (AF_INET6, "::")):
         for one in route.get_routes(family=family):
@@ -79,5 +69,4 @@ def next_hop(address: Address) -> tuple[str, bool]:
 
 def _next_hop(route: Any, address: Address) -> tuple[str, bool]:
     answer = route.route("get", dst=str(address))[0]
-    link = route.get_links(int(answer.get("oif")))[0]
-    return str(link.get("ifname")), answer.get("gateway") is None and answer.get("via") is None
+    return if_indextoname(int(answer.get("oif"))), answer.get("gateway") is None and answer.get("via") is None

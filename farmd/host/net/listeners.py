@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.host.net.dumps import attributes
+from farmd.host.net.dumps import fields
 from farmd.host.net.sockets import dump
 from farmd.model.rules import Address, Protocol
 
@@ -66,20 +66,12 @@ def _each(protocol: Protocol, ports: range) -> Iterator[Listener]:
     for family in (socket.AF_INET, socket.AF_INET6):
         for data, start, end in dump(family, *_PLACES[protocol], ports):
             port, packed = _ANSWER.unpack_from(data, start)
+            options = fields(data, start + _ANSWER_BYTES, end)
+            cgroup = int.from_bytes(options.get(_CGROUP_ID, b""), sys.byteorder)
             if family == socket.AF_INET:
-                yield Listener(protocol, IPv4Address(packed[:4]), port, cgroup=_cgroup(data, start, end))
+                yield Listener(protocol, IPv4Address(packed[:4]), port, cgroup=cgroup)
             else:
                 address = IPv6Address(packed)
                 mapped = address.ipv4_mapped
-                both = _option(data, start, end, _V6_ONLY) != b"\1"
-                yield Listener(protocol, mapped or address, port, both, _cgroup(data, start, end))
-
-
-def _cgroup(data: bytes, start: int, end: int) -> int:
-    return int.from_bytes(_option(data, start, end, _CGROUP_ID) or b"", sys.byteorder)
-
-
-def _option(data: bytes, start: int, end: int, wanted: int) -> bytes | None:
-    """One attribute of a socket. Attributes follow the fixed part of the kernel's answer."""
-    options = attributes(data, start + _ANSWER_BYTES, end)
-    return next((data[begin:to] for kind, begin, to in options if kind == wanted), None)
+                both = options.get(_V6_ONLY) != b"\1"
+                yield Listener(protocol, mapped or address, port, both, cgroup)

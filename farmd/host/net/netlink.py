@@ -7,8 +7,9 @@ import asyncio
 import errno
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec
 from typing import Any, TypeVar, cast
@@ -44,10 +45,17 @@ def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
     from pyroute2.netlink.exceptions import NetlinkError
 
     try:
-        with IPRoute() as route:
+        with refusals(subject), IPRoute() as route:
             return work(route)
     except NetlinkError as error:
         raise refused(subject, int(error.code)) from error
+
+
+@contextmanager
+def refusals(subject: str) -> Iterator[None]:
+    """Turn an OSError into a KernelError about `subject`."""
+    try:
+        yield
     except OSError as error:
         raise refused(subject, error.errno or 0) from error
 

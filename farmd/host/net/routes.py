@@ -12,7 +12,7 @@ from enum import Enum, auto
 from ipaddress import ip_address
 
 from farmd.base.lack import is_lack, may_be_gone
-from farmd.host.net.dumps import REQUEST, attributes, dump
+from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
 from farmd.model.rules import Address
 
 FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
@@ -33,8 +33,7 @@ _NEIGHBOUR = struct.Struct("=B3xiHBx")
 """`struct ndmsg`: family, interface, state, flags."""
 _SET_NEIGHBOUR, _GET_NEIGHBOUR = 28, 30
 _INCOMPLETE, _FAILED = 0x01, 0x20
-_USE, _ACKNOWLEDGE = 1, 4
-"""NTF_USE, NLM_F_ACK."""
+_NTF_USE = 1
 _SAMPLES = 32
 """So many destinations nearly always meet each next hop of a multipath route."""
 
@@ -67,7 +66,7 @@ def local_interface(own: Address) -> str:
     A list of addresses or interfaces may wait for the kernel's lock on all interfaces, for seconds. This never does.
     """
     data, start, end = _ask(own, None, _AS_IN_TABLE)
-    found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
+    found = fields(data, start + _MESSAGE.size, end)
     if _way_of(data, start, end) is not KernelWay.LOCAL or _INTERFACE not in found:
         raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
     return socket.if_indextoname(struct.unpack("=i", found[_INTERFACE])[0])
@@ -87,8 +86,8 @@ def advertised_s(destination: Address, source: Address) -> float | None:
     *_, protocol, _kind, _flags = _MESSAGE.unpack_from(data, start)
     if protocol != _BY_ADVERTISEMENT:
         return None
-    found = attributes(data, start + _MESSAGE.size, end)
-    return next((_EXPIRES.unpack_from(data, at)[0] / 100 for kind, at, _ in found if kind == _CACHE_INFO), 0.0)
+    info = fields(data, start + _MESSAGE.size, end).get(_CACHE_INFO)
+    return float(_EXPIRES.unpack_from(info)[0] / 100) if info else 0.0
 
 
 def _ask(destination: Address, source: Address | None, flags: int = 0) -> tuple[bytes, int, int]:
@@ -96,7 +95,7 @@ def _ask(destination: Address, source: Address | None, flags: int = 0) -> tuple[
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
     for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
         if address is not None:
-            question += struct.pack("=HH", 4 + len(address.packed), kind) + address.packed
+            question += attribute(kind, address.packed)
     (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
     return answer
 
@@ -121,7 +120,7 @@ def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, in
         for step in range(_SAMPLES):
             with may_be_gone():
                 data, start, end = _ask(destination + step, source)
-                found = {kind: data[at:to] for kind, at, to in attributes(data, start + _MESSAGE.size, end)}
+                found = fields(data, start + _MESSAGE.size, end)
                 if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
                     hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
     return [(ip_address(router), index) for router, index in sorted(hops)]
@@ -142,15 +141,14 @@ def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Addres
 
 def _is_silent(router: Address, index: int) -> bool:
     """Has the kernel ask a FAILED router again: without traffic that state would outlast the router's return."""
-    family, whom = _FAMILIES[router.version], struct.pack("=HH", 4 + len(router.packed), _DESTINATION) + router.packed
-    ((data, start, _),) = dump(
-        socket.NETLINK_ROUTE, _GET_NEIGHBOUR, _NEIGHBOUR.pack(family, index, 0, 0) + whom, REQUEST
-    )
+    family = _FAMILIES[router.version]
+    whom = attribute(_DESTINATION, router.packed)
+    question = _NEIGHBOUR.pack(family, index, 0, 0) + whom
+    ((data, start, _),) = dump(socket.NETLINK_ROUTE, _GET_NEIGHBOUR, question, REQUEST)
     _, _, state, _ = _NEIGHBOUR.unpack_from(data, start)
     if state == _FAILED:
-        again = _NEIGHBOUR.pack(family, index, 0, _USE) + whom
-        with may_be_gone():  # `dump` raises the acknowledgement, too, as error 0.
-            list(dump(socket.NETLINK_ROUTE, _SET_NEIGHBOUR, again, REQUEST | _ACKNOWLEDGE))
+        with may_be_gone():
+            change(socket.NETLINK_ROUTE, _SET_NEIGHBOUR, _NEIGHBOUR.pack(family, index, 0, _NTF_USE) + whom)
     return state in (_INCOMPLETE, _FAILED)
 
 
@@ -158,5 +156,5 @@ def _way_of(data: bytes, start: int, end: int) -> KernelWay:
     *_, kind, _flags = _MESSAGE.unpack_from(data, start)
     if kind != _UNICAST:
         return KernelWay.LOCAL if kind == _LOCAL else KernelWay.OTHER
-    is_far = any(attribute in _BY_ROUTER for attribute, _, _ in attributes(data, start + _MESSAGE.size, end))
+    is_far = not _BY_ROUTER.isdisjoint(fields(data, start + _MESSAGE.size, end))
     return KernelWay.ROUTER if is_far else KernelWay.NEIGHBOUR

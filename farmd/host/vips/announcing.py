@@ -20,7 +20,7 @@ from typing import Any
 
 from farmd.base.net import sysctl
 from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, SCOPE_HOST, on_interface
-from farmd.host.net.dumps import REQUEST, dump
+from farmd.host.net.dumps import attribute, change
 from farmd.host.net.link_ioctl import NO_ARP, carrier_of, number_of
 from farmd.host.net.netlink import GONE, attempt
 from farmd.model.rules import Address
@@ -29,10 +29,10 @@ LIFETIME_S = 5
 """Times `Timing.slack`. The kernel may take two more seconds to notice."""
 _UP, _STAYS_DORMANT = 0x1, 1
 _NEW_ADDRESS, _DELETE_ADDRESS = 20, 21
-_ACKNOWLEDGE, _REPLACE, _CREATE = 0x4, 0x100, 0x400
+_REPLACE, _CREATE = 0x100, 0x400
 _MESSAGE = struct.Struct("=BBBBI")
 """`struct ifaddrmsg`: family, prefix length, flags, scope, interface."""
-_LOCAL, _CACHE_INFO = 2, 6
+_ADDRESS, _LOCAL, _CACHE_INFO = 1, 2, 6
 _NO_DAD = 0x02
 _FOREVER = 0xFFFFFFFF
 
@@ -61,11 +61,6 @@ def remove_interfaces(route: Any) -> None:
         attempt(partial(route.link, "del", index=index), GONE)
 
 
-def add_to_home(vip: Address) -> None:
-    """Put a VIP on `farmd-vips`, as quietly as on lo. Raises OSError."""
-    _put(number_of(BGP_HOME), vip, _FOREVER)
-
-
 def announced() -> set[Address]:
     """The VIPs that the routing daemon should announce now. Raises OSError."""
     return {address for address in on_interface(number_of(BGP_SIGNAL)) if not address.is_link_local}
@@ -78,34 +73,39 @@ def announce(vips: Collection[Address], lifetime_s: int) -> None:
     """
     index, failure = number_of(BGP_SIGNAL), None
     for vip in announced().difference(vips):
-        _change(_DELETE_ADDRESS, 0, _address(index, vip))
+        take_off(BGP_SIGNAL, vip)
     for vip in vips:
         try:
-            _put(index, vip, lifetime_s)
+            put(index, vip, lifetime_s)
         except OSError as error:  # The other VIPs must not expire.
             failure = error
     if failure is not None:
         raise failure
 
 
-def _put(index: int, vip: Address, lifetime_s: int) -> None:
-    """Scope host in IPv4, and preferred lifetime 0 in IPv6, keep the kernel from choosing a VIP as a source."""
+def put(index: int, vip: Address, lifetime_s: int = _FOREVER) -> None:
+    """Put a VIP on an interface. Raises OSError.
+
+    Scope host in IPv4, and preferred lifetime 0 in IPv6, keep the kernel from choosing a VIP as a source.
+    """
     lifetimes = struct.pack("=4I", lifetime_s if vip.version == 4 else 0, lifetime_s, 0, 0)
-    _change(_NEW_ADDRESS, _CREATE | _REPLACE, _address(index, vip) + _attribute(_CACHE_INFO, lifetimes))
+    message = _address(index, vip) + attribute(_CACHE_INFO, lifetimes)
+    change(socket.NETLINK_ROUTE, _NEW_ADDRESS, message, _CREATE | _REPLACE)
+
+
+def take_off(interface: str, vip: Address) -> bool:
+    """Remove a VIP from an interface, and return whether it was there. Raises OSError."""
+    try:
+        # With `_ADDRESS`, IPv4 also compares the length of the prefix.
+        message = _address(number_of(interface), vip) + attribute(_ADDRESS, vip.packed)
+        change(socket.NETLINK_ROUTE, _DELETE_ADDRESS, message)
+    except OSError as error:
+        if error.errno not in GONE:
+            raise
+        return False
+    return True
 
 
 def _address(index: int, vip: Address) -> bytes:
     family, flags, scope = (socket.AF_INET, 0, SCOPE_HOST) if vip.version == 4 else (socket.AF_INET6, _NO_DAD, 0)
-    return _MESSAGE.pack(family, vip.max_prefixlen, flags, scope, index) + _attribute(_LOCAL, vip.packed)
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    return struct.pack("=HH", 4 + len(value), kind) + value
-
-
-def _change(kind: int, flags: int, message: bytes) -> None:
-    try:
-        list(dump(socket.NETLINK_ROUTE, kind, message, REQUEST | _ACKNOWLEDGE | flags))
-    except OSError as error:  # `dump` raises the acknowledgement, too, as error 0.
-        if error.errno and not (kind == _DELETE_ADDRESS and error.errno in GONE):
-            raise
+    return _MESSAGE.pack(family, vip.max_prefixlen, flags, scope, index) + attribute(_LOCAL, vip.packed)

@@ -22,7 +22,7 @@ from farmd.base.phrases import listed
 from farmd.config.farm.values import FarmConfig
 from farmd.host.net.addresses import ipv6_of, places
 from farmd.host.net.link_ioctl import carrier_of, uses_arp
-from farmd.host.net.netlink import refused
+from farmd.host.net.netlink import refusals
 from farmd.host.net.routes import FAR, KernelWay, advertised_s, knows_a_router, silent_routers, way
 from farmd.host.vips import setup, unfiltered
 from farmd.model.rules import Address
@@ -89,13 +89,10 @@ class AnswerWatch:
 
     def poll(self, config: FarmConfig, now_s: float) -> list[str]:
         """Look at this network namespace; returns what was repaired. Raises KernelError."""
-        try:
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-                found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
-                found += self._of_routers(config)
-                is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
-        except OSError as error:
-            raise refused("routes", error.errno or 0) from error
+        with refusals("routes"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
+            found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
+            found += self._of_routers(config)
+            is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         # Routes may go with a link. Their time to come back begins when it is up again.
         self._since_s |= {one: now_s - 2 * _BELIEVE_S for one in found if one.text in self._inherited}
         found = [one for one in found if is_up or one in self.faults or one.text in self._inherited]

@@ -16,6 +16,7 @@ from pathlib import Path
 from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file
 from farmd.base.lack import is_lack
+from farmd.base.net.codec import from_json
 from farmd.findings.catalogue.system import FILE_UNREADABLE, FILE_UNWRITABLE, RUN_FILE_UNWRITABLE
 
 FILE = "net.json"
@@ -38,14 +39,8 @@ class HostChanges:
 def load(folder: Path) -> HostChanges:
     """The record in `folder`; an empty one if there is none, or it is damaged. Raises KernelError for a lack."""
     try:
-        data = json.loads((folder / FILE).read_text())
-        return HostChanges(
-            addresses=[str(address) for address in data["addresses"]],
-            settings={str(name): (int(old), int(new)) for name, (old, new) in data["settings"].items()},
-            macs=[(str(interface), str(mac)) for interface, mac in data["macs"]],
-            promiscuous=[str(interface) for interface in data["promiscuous"]],
-        )
-    except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
+        return from_json(HostChanges, json.loads((folder / FILE).read_text()), is_strict=True)
+    except (OSError, ValueError, TypeError) as error:
         if is_lack(error):  # An empty record would be saved over the true one.
             raise FILE_UNREADABLE.error(path=folder / FILE, cause=reason(error)) from error
         return HostChanges()

@@ -8,15 +8,13 @@ containers and tunnels still pass.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Set
-from typing import Any
+from collections.abc import Set
 
 from farmd.base import programs
 from farmd.base.errors import reason_and_file
 from farmd.config.farm.values import FarmConfig
 from farmd.host.net.addresses import places
-from farmd.host.net.interfaces import ethernet
-from farmd.host.net.netlink import talk
+from farmd.host.net.interfaces import KernelLink, kernel_links
 from farmd.host.vips.probe_rules import TABLE
 
 _FORGET = "add table inet farmd\ndelete table inet farmd\n"
@@ -25,29 +23,25 @@ _WITHIN_S = 20
 
 def close(config: FarmConfig) -> str:
     """Install the nftables rules, which stay until `open_again`. Returns why that failed; "" on success."""
-    links, holders = talk("networks", lambda route: list(route.get_links())), places()
-    by_index = {int(link["index"]): link for link in links}
-    cards = ethernet(links)
+    links = kernel_links()
+    holders = places()
+    cards = [link for link in links if link.has_mac]
     networks = {name for address in config.me.addresses for name in holders.get(address, ())}
-    others = _through(by_index, {card.ifindex for card in cards if not card.kind})
-    others |= {card.ifindex for card in cards if card.name in networks}
-    others -= _through(by_index, {card.ifindex for card in cards if card.name in config.interfaces})
-    ways = ", ".join(sorted(f'"{by_index[index].get("ifname")}"' for index in others))
+    others = _through(links, {card.index for card in cards if not card.kind})
+    others |= {card.index for card in cards if card.name in networks}
+    others -= _through(links, {card.index for card in cards if card.name in config.interfaces})
+    ways = ", ".join(sorted(f'"{link.name}"' for link in links if link.index in others))
     rules = [f"iifname {{ {ways} }} ip{'6' * (vip.version == 6)} daddr {vip} drop" for vip in config.vips if ways]
     hook = "type filter hook prerouting priority -400;"
     return _nft(f"{_FORGET}table inet farmd {{ chain vips {{ {hook}\n" + "\n".join(rules) + "\n}\n}\n")
 
 
-def _through(links: Mapping[int, Any], cards: Set[int]) -> set[int]:
+def _through(links: list[KernelLink], cards: Set[int]) -> set[int]:
     """`cards`, plus the interfaces that get frames through them: their bonds, bridges and VLANs."""
     found = set(cards)
     for _ in range(3):  # Three levels, as for a VLAN on a bridge on a bond.
-        found |= {int(links[index].get("master") or index) for index in found}
-        found |= {
-            index
-            for index, link in links.items()
-            if link.get(("linkinfo", "kind")) == "vlan" and link.get("link") in found
-        }
+        found |= {link.master for link in links if link.master and link.index in found}
+        found |= {link.index for link in links if link.kind == "vlan" and link.parent in found}
     return found
 
 

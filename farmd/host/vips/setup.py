@@ -42,9 +42,9 @@ from farmd.base.net import sysctl
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTUAL, VIP_CONFIGURED_ELSEWHERE
 from farmd.host.frames.neighbour import link_local
-from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, SCOPE_HOST, VIP_HOMES, beyond_host, places
-from farmd.host.net.link_ioctl import NO_ARP, index_of, mac_of, number_of
-from farmd.host.net.netlink import GONE, attempt, talk
+from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, VIP_HOMES, beyond_host, places
+from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of
+from farmd.host.net.netlink import GONE, attempt, refusals, talk
 from farmd.host.vips import announcing
 from farmd.host.vips.changes import FILE, HostChanges, discard, load, save
 from farmd.model.interfaces import InterfaceFacts
@@ -56,7 +56,6 @@ _IFF_PROMISC = 0x100
 _NTF_SELF = 0x02
 _NUD_PERMANENT = 0x80
 _IFA_F_NODAD = 0x02
-_FOREVER = 0xFFFFFFFF
 _NO_FILTER = {errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSPC, errno.ENOMEM}
 RP_STRICT, _RP_LOOSE = 1, 2
 QUIET = {"arp_ignore": 1, "arp_announce": 2}
@@ -140,19 +139,16 @@ def retire(config: FarmConfig) -> None:
     Raises KernelError.
     """
     work = _Work(config, load(config.run_dir), [])
-    talk("VIPs on lo", lambda route: _drop_addresses(route, work, _retired(work)))
+    _drop_addresses(work, _retired(work))
 
 
 def renew(config: FarmConfig, vip: Address) -> list[str]:
     """Put a VIP on lo again if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
-
-    def anew(route: Any) -> list[str]:
-        if not _delete_address(route, _home(config), vip):
+    with refusals("VIPs on lo"):
+        if str(vip) not in load(config.run_dir).addresses or not announcing.take_off(_home(config), vip):
             return []
-        _add_address(route, _home(config), vip)
-        return [f"VIP {vip} had lost its local route"]
-
-    return talk("VIPs on lo", anew) if str(vip) in load(config.run_dir).addresses else []
+        announcing.put(number_of(_home(config)), vip)
+    return [f"VIP {vip} had lost its local route"]
 
 
 def switch_arp_on(name: str) -> list[str]:
@@ -190,7 +186,7 @@ def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tup
         work.record.addresses.extend(map(str, config.vips))
         work.record.macs.extend((facts.name, config.virtual_mac.hex(":")) for facts in interfaces)
     addresses = [ip_address(text) for text in work.record.addresses]
-    talk("VIPs on lo", lambda route: _drop_addresses(route, work, addresses))
+    _drop_addresses(work, addresses)
     talk("interfaces for BGP", announcing.remove_interfaces)
     talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
     talk("promiscuous mode", lambda route: _not_promiscuous(route, work, set()))
@@ -276,7 +272,7 @@ def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
 
 
 def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
-    _drop_addresses(route, work, _retired(work))
+    _drop_addresses(work, _retired(work))
     lo = route.link_lookup(ifname="lo")[0]
     if not route.get_links(lo)[0]["flags"] & _IFF_UP:
         route.link("set", index=lo, state="up")
@@ -293,10 +289,10 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
         if str(vip) not in work.record.addresses:
             work.record.addresses.append(str(vip))
             work.save()
-        _delete_address(route, BGP_SIGNAL, vip)
-        _add_address(route, home, vip)
+        announcing.take_off(BGP_SIGNAL, vip)
+        announcing.put(number_of(home), vip)
         for name in former:  # Only now, so that the VIP's connections go on.
-            _delete_address(route, name, vip)
+            announcing.take_off(name, vip)
         work.changes.append(f"farmd has put VIP {vip} on {home}")
     if not work.config.bgp:
         announcing.remove_interfaces(route)
@@ -310,33 +306,12 @@ def _retired(work: _Work) -> list[Address]:
     return [ip_address(text) for text in work.record.addresses if ip_address(text) not in work.config.host_vips]
 
 
-def _add_address(route: Any, home: str, vip: Address) -> None:
-    if home == BGP_HOME:
-        announcing.add_to_home(vip)
-        return
-    lo = route.link_lookup(ifname="lo")[0]
-    call: dict[str, Any]
-    if vip.version == 4:
-        call = {"family": socket.AF_INET, "prefixlen": 32, "scope": SCOPE_HOST}
-    else:
-        quiet = {"flags": _IFA_F_NODAD, "preferred": 0, "valid": _FOREVER}
-        call = {"family": socket.AF_INET6, "prefixlen": 128, **quiet}
-    attempt(lambda: route.addr("add", index=lo, address=str(vip), **call), {errno.EEXIST})
-
-
-def _delete_address(route: Any, name: str, vip: Address) -> bool:
-    """Whether the interface had it."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-        index = index_of(name, ask)
-    call = partial(route.addr, "del", index=index, address=str(vip), prefixlen=vip.max_prefixlen)
-    return bool(index) and attempt(call, GONE) == 0
-
-
-def _drop_addresses(route: Any, work: _Work, addresses: Sequence[Address]) -> None:
+@refusals("VIPs on lo")
+def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
     for address in addresses:
-        _delete_address(route, BGP_SIGNAL, address)
+        announcing.take_off(BGP_SIGNAL, address)
         for name in sorted(VIP_HOMES):
-            if _delete_address(route, name, address):
+            if announcing.take_off(name, address):
                 work.changes.append(f"VIP {address} is no longer on {name}")
         if str(address) in work.record.addresses:
             work.record.addresses.remove(str(address))

@@ -7,21 +7,16 @@ Addresses are no proof: two cards may be at one switch, or a router may bring a 
 from __future__ import annotations
 
 import socket
-import struct
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.changes import VIP_UNFILTERED
 from farmd.host.net.addresses import interface_of, with_networks
-from farmd.host.net.dumps import attributes, dump
-from farmd.host.net.netlink import refused
+from farmd.host.net.interfaces import kernel_links
+from farmd.host.net.netlink import refusals
 from farmd.model.nodes import Role
 from farmd.model.rules import Address
 
-_GET_LINK, _LINK = 18, struct.Struct("=4xiI4x")
-"""RTM_GETLINK, and of `struct ifinfomsg` the index and the flags."""
-_PARENT, _MASTER, _FOREIGN_PARENT = 5, 10, 37
-"""IFLA_LINK, IFLA_MASTER, IFLA_LINK_NETNSID."""
 _UP, _LOOPBACK, _NO_ARP = 0x1, 0x8, 0x80
 
 
@@ -30,10 +25,8 @@ def unfiltered(config: FarmConfig) -> dict[Address, FarmError]:
     if not config.filters or config.me.role is not Role.NODE:
         return {}
     named = config.interfaces or (interface_of(config.me.addresses[0]),)
-    try:
+    with refusals("network interfaces"):
         homes = _homes(config.vips, named)
-    except OSError as error:
-        raise refused("network interfaces", error.errno or 0) from error
     me = config.me.name
     return {vip: VIP_UNFILTERED.error(vip=vip, me=me, card=card, filtered=named) for vip, card in homes.items()}
 
@@ -52,22 +45,10 @@ def _homes(vips: tuple[Address, ...], named: tuple[str, ...]) -> dict[Address, s
             suspects[vip] = homes
     if not suspects:
         return {}
-    cards, stacked = _links()
+    links = kernel_links()
+    cards = {one.index for one in links if one.flags & (_UP | _LOOPBACK | _NO_ARP) == _UP}  # These have neighbours.
+    # Pairs of an interface and its bridge, bond or VLAN.
+    stacked = [(one.index, one.master) for one in links if one.master] + [(one.parent, one.index) for one in links]
     while above := {upper for lower, upper in stacked if lower in filtered} - filtered:
         filtered |= above
     return {vip: names[min(at & cards)] for vip, at in suspects.items() if at & cards and at.isdisjoint(filtered)}
-
-
-def _links() -> tuple[set[int], list[tuple[int, int]]]:
-    """The interfaces that are up and can have neighbours; and pairs of an interface and its VLAN, bridge or bond."""
-    cards, stacked = set(), []
-    for data, start, end in dump(socket.NETLINK_ROUTE, _GET_LINK, bytes(_LINK.size)):
-        index, flags = _LINK.unpack_from(data, start)
-        at = {kind: begin for kind, begin, _ in attributes(data, start + _LINK.size, end)}
-        if flags & (_UP | _LOOPBACK | _NO_ARP) == _UP:
-            cards.add(index)
-        if _MASTER in at:
-            stacked.append((index, struct.unpack_from("=I", data, at[_MASTER])[0]))
-        if _PARENT in at and _FOREIGN_PARENT not in at:
-            stacked.append((struct.unpack_from("=I", data, at[_PARENT])[0], index))
-    return cards, stacked

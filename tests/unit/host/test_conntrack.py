@@ -57,7 +57,7 @@ def test_other_entries_cost_little(
     (setting := tmp_path / "conntrack").write_text(f"{ipvs_tracks}\n")
     monkeypatch.setattr(conntrack, "_IPVS_TRACKS", setting)
     monkeypatch.setattr(conntrack, "dump", dump)
-    monkeypatch.setattr(conntrack, "attributes", parse := Mock(wraps=dumps.attributes))
+    monkeypatch.setattr(conntrack, "fields", parse := Mock(wraps=dumps.fields))
     assert host.run(conntrack.passed_on, [VIP]) == {connection: False}
     assert len(entries) == sent
     assert parse.call_count < 20
@@ -72,11 +72,19 @@ def test_an_entry_without_a_state_is_open_if_a_flowtable_has_it(
 
     def dump(protocol: int, kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
         for data, start, end in dumps.dump(protocol, kind, question):
-            fields = conntrack._fields(data, start + 4, end)
+            fields = dumps.fields(data, start + 4, end)
             del fields[conntrack._STATE]
             fields[conntrack._STATUS] = (0x402E if is_offloaded else 0x2E).to_bytes(4, "big")
-            entry = bytes(4) + b"".join(conntrack._attribute(*field) for field in fields.items())
+            entry = bytes(4) + b"".join(dumps.attribute(*field) for field in fields.items())
             yield entry, 0, len(entry)
 
     monkeypatch.setattr(conntrack, "dump", dump)
     assert host.run(conntrack.passed_on, [VIP]) == ({connection: False} if is_offloaded else {})
+
+
+def test_only_the_side_that_began_forgets_a_connection(crowded: tuple[Namespace, ClientConnection]) -> None:
+    host, connection = crowded
+    assert not host.run(conntrack.forget_if_begun_here, connection)
+    turned = ClientConnection(VIP, 80, connection.client, connection.client_port)
+    assert host.run(conntrack.forget_if_begun_here, turned)
+    assert not host.run(conntrack.passed_on, [VIP])
