@@ -98,9 +98,10 @@ ONLY_CALLED_IN = {
     "CDLL(": "farmd/base/libc.py",
     "SSLContext(": "farmd/base/net/tls.py",
     "HTTPConnection(": "farmd/base/net/blocking_http.py",
+    "socket.AF_PACKET": "farmd/base/net/packet_socket.py",
     ".isoformat(": "farmd/base/clock.py",
 }
-"""The same for calls: there is one way to libc, to TLS settings, to blocking HTTP, and to write a moment."""
+"""The same for calls: there is one way to libc, to TLS settings, to blocking HTTP, to frames, and to write a moment."""
 
 TABLE = "TRANSITIONS"
 """How the name of a state machine's table ends. Tests hold the code to it, so the product need not read it."""
