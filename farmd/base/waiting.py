@@ -21,9 +21,10 @@ _PHASE_S = random.random()
 
 async def is_set_within(event: asyncio.Event, within_s: float | None) -> bool:
     """Wait up to `within_s` for `event`; None: without a limit. Returns whether it is set."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(within_s):
-            await event.wait()
+    if not event.is_set():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                await event.wait()
     return event.is_set()
 
 

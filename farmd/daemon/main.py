@@ -15,6 +15,7 @@ from pathlib import Path
 
 from farmd import __version__
 from farmd.access.authenticator import Authenticator
+from farmd.base import libc
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError
 from farmd.base.log import log, log_libraries
@@ -205,6 +206,7 @@ def _daemon(
 
 def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
     """Run the daemon, then exec its successor if it has one. Calls `on_left` if the node has left its farm."""
+    libc.call("malloc_trim", 0)  # Loading the filter has used many megabytes, which malloc would keep.
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         if not daemon.has_successor:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import ssl
+from functools import lru_cache
 from pathlib import Path
 
 
@@ -27,8 +28,9 @@ def unchecked() -> ssl.SSLContext:
     return context
 
 
+@lru_cache(maxsize=2)
 def signed_by(authority_pem: str) -> ssl.SSLContext:
-    """For servers of our cluster: its own authority has signed their certificates."""
+    """For servers of our cluster: its own authority has signed their certificates. Callers share the result."""
     context = ssl.create_default_context(cadata=authority_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context

@@ -8,11 +8,13 @@ gets copies. farmd reads a few of them each second, so a flood costs little, but
 from __future__ import annotations
 
 import secrets
+import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
 from farmd.base.clock import boot_ns
+from farmd.base.waiting import readable
 from farmd.cluster.engine.net.source_filter import accept_strangers
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
 from farmd.daemon.runtime.configs import LocalConfigs
@@ -54,7 +56,12 @@ class CloneMonitor(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """A warning for each clone."""
+        """A warning for each clone. While there is none, wait for a foreign datagram."""
+        if not self._counts and not self._open_findings.shown:
+            with select.epoll() as any_ear:
+                for ear in self._ears:
+                    any_ear.register(ear, select.EPOLLIN)
+                await readable(any_ear)
         self._counts = {clone: self._counts.get(clone, 0) + 1 for ear in self._ears for clone in self._heard(ear)}
         for clone, count in self._counts.items():
             if count >= _IN_A_ROW and self._clones.see(clone):

@@ -6,9 +6,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from farmd.base.phrases import listed
+from farmd.base.waiting import readable
 from farmd.config.farm.values import ClusterConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.host.net import interfaces
+from farmd.host.vips import watch
 from farmd.model.events import EventType
 
 
@@ -27,9 +29,15 @@ class InterfaceFollower(Controller):
         self._seen = used
 
     async def step(self) -> StepResult:
-        """Follow what two steps in a row have found: a network manager makes such a change in several moves."""
+        """Follow what two steps in a row have found: a network manager makes such a change in several moves.
+
+        While there is nothing to follow, a step lasts until the kernel reports a change of links or addresses.
+        """
         before, self._seen = self._seen, self._used
-        self._seen = interfaces.for_clients(self._written)  # Raises while no interface has the address.
+        with watch.subscribe() as news:
+            self._seen = interfaces.for_clients(self._written)  # Raises while no interface has the address.
+            while self._seen == self._used and not watch.forget(news):
+                await readable(news)
         if not before == self._seen != self._used:
             return StepResult()
         self._emit(
