@@ -11,3 +11,7 @@ DEFAULT_STATE_DIR = Path("/var/lib/farmd")
 LABS_DIR = Path("/run/farmd-lab")
 EVENTS_FILE = "events.jsonl"
 """In the state folder."""
+AUTHORITY = "ca.pem"
+CERTIFICATE, KEY = "server.pem", "server.key"
+NAMED, NAMED_KEY = "console.pem", "console.key"
+"""The certificate and key that farm-web shows to callers that ask for a host name (`farmd.web.certificate`)."""

@@ -13,6 +13,7 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from farmd.base.errors import ConfigError
+from farmd.base.places import AUTHORITY as AUTHORITY
 from farmd.config.edit import Remove, Rename, Set, edit, means, section_text, values_of
 from farmd.config.farm.reader import plain_farm
 from farmd.config.positions import EntryPart, Path
@@ -24,7 +25,7 @@ from farmd.config.toml_text import tables
 _ADDRESSES = re.compile(r"""(addresses["']?\s*=\s*)(\[[^]]*\])""")
 _OWN_TABLE = re.compile(r"(?ms)^[ \t]*\[[ \t]*node[ \t]*\][^\n]*\n.*?(?=^\s*\[|\Z)")
 
-FARM_TOML, FARM_KEY, AUTHORITY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.pem", "ca.key"
+FARM_TOML, FARM_KEY, AUTHORITY_KEY = "farm.toml", "farm.key", "ca.key"
 KEYS = (FARM_KEY, AUTHORITY, AUTHORITY_KEY, CREDENTIALS)
 
 MemberPairs = list[tuple[Mapping[str, Any], Mapping[str, Any]]]

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import signal
 import socket
 from email.utils import formatdate
@@ -13,19 +14,18 @@ from pathlib import Path
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
-from starlette.routing import Route
+from starlette.routing import Route, Router
+from starlette.types import ASGIApp, Receive, Scope, Send
 
+from farmd.base import installed_code
 from farmd.base.log import log_libraries
 from farmd.base.net.accepting import BACKLOG
 from farmd.base.net.httpd import ClientLimits, HttpServer
-from farmd.base.places import DEFAULT_SOCKET
+from farmd.base.places import AUTHORITY, DEFAULT_CONFIG, DEFAULT_SOCKET
 from farmd.base.service_manager import show_life
+from farmd.base.shared import SharedAnswer
 from farmd.client import network_socket
-from farmd.config.farm.values import MOST_SLACK
-from farmd.console.site import Console
-from farmd.joining.caller import PORT
-from farmd.joining.founding import FOLDER
-from farmd.revisions.files import AUTHORITY
+from farmd.config.farm.values import API_PORT, MOST_SLACK
 from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd
 
@@ -41,7 +41,29 @@ def build(folder: Path, farmd: Farmd) -> Starlette:
         return PlainTextResponse((folder / AUTHORITY).read_text(), headers={"Date": formatdate(usegmt=True)})
 
     api = [Route("/v1/authority", authority), Route("/v1/{path:path}", farmd.pass_on, methods=_METHODS)]
-    return Starlette(routes=[*api, *Console(farmd).routes])
+    app = Starlette(routes=api)
+    app.router.default = _console(farmd)
+    return app
+
+
+def _console(farmd: Farmd) -> ASGIApp:
+    """Return the console, which is loaded at its first request: on most nodes nobody ever opens it."""
+    installed = installed_code.stamp()
+
+    def load() -> ASGIApp:
+        if installed_code.stamp() != installed:  # The new files may not fit the code that is loaded.
+            text = "farmd is being upgraded here. If this page stays, run `systemctl restart farm-web`\n"
+            return PlainTextResponse(text, 503, {"Refresh": "2"})
+        from farmd.console.site import Console
+
+        return Router(Console(farmd).routes)
+
+    loaded = SharedAnswer(lambda: asyncio.to_thread(load), math.inf)  # Other nodes' calls must not wait for it.
+
+    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        await (await loaded.get())(scope, receive, send)
+
+    return answer
 
 
 async def _serve(folder: Path, api_socket: Path) -> None:
@@ -50,7 +72,7 @@ async def _serve(folder: Path, api_socket: Path) -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     both = socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if both else socket.AF_INET
-    with socket.create_server(("", PORT), family=family, dualstack_ipv6=both, backlog=BACKLOG) as listener:
+    with socket.create_server(("", API_PORT), family=family, dualstack_ipv6=both, backlog=BACKLOG) as listener:
         listener.setblocking(False)
         certificates = ShownCertificates(folder)
         app = build(folder, Farmd(network_socket(api_socket)))
@@ -67,7 +89,9 @@ async def _serve(folder: Path, api_socket: Path) -> None:
 def main() -> None:
     """Until SIGTERM."""
     parser = argparse.ArgumentParser(prog="farm-web")
-    parser.add_argument("--folder", type=Path, default=FOLDER, help="the folder with this server's certificate")
+    parser.add_argument(
+        "--folder", type=Path, default=DEFAULT_CONFIG.parent, help="the folder with this server's certificate"
+    )
     parser.add_argument(
         "--socket",
         type=Path,

@@ -14,7 +14,7 @@ import ssl
 from pathlib import Path
 
 from farmd.base.net.tls import for_browsers
-from farmd.joining.founding import CERTIFICATE, KEY, NAMED, NAMED_KEY
+from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
 _POLL_S = 2.0
 

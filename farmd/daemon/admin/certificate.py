@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from starlette.requests import Request
 
 from farmd.base.errors import writing
+from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
@@ -24,7 +25,7 @@ from farmd.model.answers import Operation
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
 _WARNED_DAYS = 30
-_ENDING = {AUTHORITY: AUTHORITY_EXPIRES, founding.NAMED: CONSOLE_CERTIFICATE_EXPIRES}
+_ENDING = {AUTHORITY: AUTHORITY_EXPIRES, NAMED: CONSOLE_CERTIFICATE_EXPIRES}
 """The files of certificates that no server can renew by itself."""
 
 
@@ -76,7 +77,7 @@ class ServerCertificate(Controller):
         if not fits:
             raise CERTIFICATE_KEY_DIFFERS.error()
         with writing(self._folder, "Make room there"):
-            await asyncio.to_thread(founding.show, self._folder, {founding.NAMED_KEY: key, founding.NAMED: chain})
+            await asyncio.to_thread(founding.show, self._folder, {NAMED_KEY: key, NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
 
     def _renew(self, address: str) -> bool:
@@ -85,7 +86,7 @@ class ServerCertificate(Controller):
         except FileNotFoundError:
             return False
         with suppress(OSError, ValueError):
-            own, key = ((self._folder / name).read_text() for name in (founding.CERTIFICATE, founding.KEY))
+            own, key = ((self._folder / name).read_text() for name in (CERTIFICATE, KEY))
             if certificates.is_good(own, keys[AUTHORITY], address) and certificates.belong_together(own, key):
                 return False
         founding.certify(self._folder, keys, self._config.me.name, address)

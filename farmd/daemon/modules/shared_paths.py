@@ -20,6 +20,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, reason_and_file, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc_format import Message
+from farmd.base.places import NAMED, NAMED_KEY
 from farmd.channel.keys import make_from_farm
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.keyring import KeyRing
@@ -304,8 +305,8 @@ def _show_in_console(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
             chain, key = ((folder / name).read_text() for name in ("fullchain.pem", "privkey.pem"))
             if not certificates.belong_together(chain, key):
                 raise ValueError("its key does not fit")
-            if not (target / founding.NAMED).exists() or (target / founding.NAMED).read_text() != chain:
-                founding.show(target, {founding.NAMED_KEY: key, founding.NAMED: chain})
+            if not (target / NAMED).exists() or (target / NAMED).read_text() != chain:
+                founding.show(target, {NAMED_KEY: key, NAMED: chain})
         except (OSError, ValueError) as error:
             return [SYNC_CONSOLE_CERTIFICATE(folder=folder, cause=reason_and_file(error))]
         break

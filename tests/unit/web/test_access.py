@@ -15,6 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from farmd.access import accounts, authenticator, passes, secrets
 from farmd.access.accounts import Account
 from farmd.access.authenticator import Authenticator
@@ -22,6 +24,7 @@ from farmd.access.passes import LoginSession
 from farmd.access.tries import FREE, WAIT_S, LoginTries
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
+from farmd.base.places import NAMED, NAMED_KEY
 from farmd.client import network_socket
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
@@ -39,7 +42,6 @@ from farmd.findings.catalogue.accounts import (
     TOO_MANY_LOGINS,
 )
 from farmd.joining import certificates, founding
-from farmd.joining.founding import NAMED, NAMED_KEY
 from farmd.model.callers import AccessRole, Caller
 from farmd.web.__main__ import build
 from farmd.web.certificate import ShownCertificates
@@ -198,6 +200,22 @@ async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[As
             await server.stop()
             stop.set()
             await serving
+
+
+def test_the_console_is_not_loaded_from_the_files_of_another_installation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ca.pem").touch()
+    opened, unopened = (build(tmp_path, Farmd(tmp_path / "none")) for _ in range(2))
+
+    async def check() -> None:
+        assert (await send(opened, "GET", "/nothing", {}))[0] == 404
+        monkeypatch.setattr("farmd.base.installed_code.stamp", lambda: (1, 1))
+        assert (await send(opened, "GET", "/", {}))[0] == 303
+        assert (await send(unopened, "GET", "/", {}))[0] == 503
+        assert (await send(unopened, "GET", "/v1/authority", {}))[0] == 200
+
+    asyncio.run(check())
 
 
 def test_each_role_may_do_its_part_and_a_stranger_nothing(tmp_path: Path) -> None:
