@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """What one node costs at rest as its cluster grows, and a failover in the largest cluster.
 
-    python -m bench.cost.growth [--nodes 3,10,32] [--previous 3] [--seconds 10]
+    python -m bench.cost.growth [--nodes 3,10,32] [--previous 3] [--seconds 30]
 
-The cost is the processor time of all of a node's processes but nginx. All nodes share this machine, so a sender also
-pays for the switch, and for the way of its datagrams up to the receivers' sockets. The sizes in `--previous` run the
-previous release (`packaging/previous`). In the failover a cable is pulled. It lasts until other nodes have answered
-every sampled bucket of that node, as an observer on the switch sees it.
+The cost is the processor time of all of a node's processes but nginx, and the memory (PSS) of engine, farmd and
+farm-web. All nodes share this machine and its libraries' pages. A sender also pays for the switch, and for the way of
+its datagrams up to the receivers' sockets. The sizes in `--previous` run the previous release (`packaging/previous`).
+In the failover a cable is pulled. It lasts until other nodes have answered every sampled bucket of that node, as an
+observer on the switch sees it.
 
 Two cores cannot carry the heartbeats of 32 nodes at the default rate, so a cluster of more than ten has the timing
 `slow`.
@@ -47,7 +48,7 @@ _RATE, _SAMPLED = 500, 5
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """The mean of the nodes of one kind, in percent of a core."""
+    """The mean of the nodes of one kind, in percent of a core and in MiB."""
 
     release: str
     nodes: int
@@ -57,6 +58,10 @@ class Cost:
     daemon: float
     others: float
     total: float
+    engine_mb: float
+    daemon_mb: float
+    web_mb: float
+    total_mb: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +84,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="The cost of a node at rest, by the size of its cluster")
     parser.add_argument("--nodes", type=_sizes, default="3,10,32", help="comma-separated")
     parser.add_argument("--previous", type=_sizes, default="3", help="sizes for the previous release; may be empty")
-    parser.add_argument("--seconds", type=float, default=10.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=30.0, help="of each measurement")
     arguments = parser.parse_args()
     costs: list[Cost] = []
     failovers: list[Failover] = []
@@ -96,7 +101,8 @@ def main() -> int:
                     fail_over(farm, serving, victim) for victim in [serving[-1], serving[0]][: 1 + (nodes > 4)]
                 ]
     columns = ("release", "nodes", "timing", "kind", "engine %", "farmd %", "others %", "all %")
-    print(table(columns, [list(asdict(one).values()) for one in costs]))
+    memory = ("engine MiB", "farmd MiB", "farm-web MiB", "all MiB")
+    print(table(columns + memory, [list(asdict(one).values()) for one in costs]))
     headers = ("nodes", "timing", "victim", "kind", "takeover ms", "doubles", "leases lost")
     print(table(headers, [list(asdict(one).values()) for one in failovers]))
     data = {"seconds": arguments.seconds, "costs": [*map(asdict, costs)], "failovers": [*map(asdict, failovers)]}
@@ -111,7 +117,8 @@ def _sizes(text: str) -> list[int]:
 @contextmanager
 def _cluster(nodes: int, package: Path | None = None) -> Iterator[Farm]:
     timing = "slow" if nodes > _MOST_AT_DEFAULT else "default"
-    lab, began_s = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing)), time.monotonic()
+    lab = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing, console=True))
+    began_s = time.monotonic()
     with ExitStack() as stack:
         stack.callback(lab.down)
         if package is not None:
@@ -153,22 +160,27 @@ def at_rest(farm: Farm, release: str, seconds: float) -> list[Cost]:
     time.sleep(seconds)
     passed_ns = time.monotonic_ns() - began_ns
     percent = {pid: 100 * max(0, _spent_ns(pid) - before[pid]) / passed_ns for pid in pids}
+    memory = {pid: _pss_mb(pid) for pid in pids}
 
-    def mean(kind: str, *parts: ProcessRole) -> float:
+    def mean(by_pid: dict[int, float], kind: str, *parts: ProcessRole) -> float:
         nodes = (processes for name, processes in running.items() if kinds[name] == kind)
-        return round(statistics.fmean(sum(percent[one.pid] for one in its if one.part in parts) for its in nodes), 2)
+        return round(statistics.fmean(sum(by_pid[one.pid] for one in its if one.part in parts) for its in nodes), 2)
 
-    engine, daemon, other = parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.OTHER)
+    engine, daemon, web = parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.WEB)
     costs = [
         Cost(
             release,
             len(hosts),
             farm.lab.plan.timing,
             kind,
-            mean(kind, engine),
-            mean(kind, daemon),
-            mean(kind, other),
-            mean(kind, *parts),
+            mean(percent, kind, engine),
+            mean(percent, kind, daemon),
+            mean(percent, kind, web, ProcessRole.OTHER),
+            mean(percent, kind, *parts, ProcessRole.OTHER),
+            mean(memory, kind, engine),
+            mean(memory, kind, daemon),
+            mean(memory, kind, web),
+            mean(memory, kind, *parts),
         )
         for kind in dict.fromkeys(kinds.values())
     ]
@@ -184,6 +196,14 @@ def _spent_ns(pid: int) -> int:
     """Of all threads, also of those that have ended; 0 if the process has."""
     try:
         return time.clock_gettime_ns(~pid << 3 | 2)  # As clock_getcpuclockid(3) makes it.
+    except OSError:
+        return 0
+
+
+def _pss_mb(pid: int) -> float:
+    """Return the proportional set size; 0 if the process has ended."""
+    try:
+        return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) / 1024
     except OSError:
         return 0
 
