@@ -35,7 +35,7 @@ LOOPBACK = 1
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
 TIE = f"{_MARK}0"
-"""The pin that keeps the tc filter going (`ebpf/tie.h`). Releases before 0.4.0 take it for the mark of an interface
+"""The pin that keeps the tc filter going (`ebpf/tie.h`). To release 80bd2e1d it is the mark of an interface
 that is not theirs, and remove it."""
 _QDISC = "qdisc-"
 """Such links also name the interfaces on which farmd has made the qdisc `clsact`."""

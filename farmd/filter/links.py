@@ -134,7 +134,7 @@ def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
     if _has_link(pin_dir, ifindex):
         with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
             link.update(programs.xdp)
-        ingress.take_away(ifindex, pin_dir)  # Left by a change of mode that broke off, or under an older release.
+        ingress.take_away(ifindex, pin_dir)  # Left by a change of mode that broke off, or under release 80bd2e1d.
     elif ingress.program_on(ifindex, pin_dir):
         ingress.put(programs.tc, ifindex, pin_dir)
     else:

@@ -40,7 +40,7 @@ class SafeguardCheck:
     def prove(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
         """One round of frames. Returns what was repaired. Raises KernelError, OSError."""
         if waiting.newest(config.pin_dir) != config.pin_dir or not (config.pin_dir / "fence").exists():
-            self.close()  # What is attached may be of a release that knows no proofs.
+            self.close()  # What is attached may be of release 80bd2e1d, which knows no proofs.
             return []
         proofs = self._proofs = self._proofs or Proofs()
         macs = {one.name: one.mac for one in interfaces}

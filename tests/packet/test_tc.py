@@ -15,8 +15,9 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 
+from farmd.compat import downgrade
 from farmd.config.farm.values import AttachMode, Delivery
-from farmd.filter import downgrade, fence, ingress, links, waiting
+from farmd.filter import fence, ingress, links, waiting
 from farmd.filter.control import Filter
 from farmd.filter.kernel import Map, Program
 from farmd.filter.safeguards import SafeguardCheck

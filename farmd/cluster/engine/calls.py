@@ -21,7 +21,7 @@ from farmd.model.view import ConfigId
 
 @dataclass(frozen=True, slots=True)
 class VersionedReport:
-    """The engine's report, and its release. 80bd2e1d names none."""
+    """The engine's report, and its release. An engine of release 80bd2e1d names none."""
 
     report: EngineReport
     version: str | None = None

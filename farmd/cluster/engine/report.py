@@ -189,6 +189,6 @@ def _plane(text: str) -> int:
 
 
 def _decode_warning(sentence: str, found: Mapping[str, Any]) -> Finding:
-    """An engine of another release may send no code, or one that is not known here."""
+    """An engine of release 80bd2e1d sends no code, and a later one may send a code that is not known here."""
     kind = ENGINE_KINDS.get(found.get("code", ""))
     return kind(**found["values"]) if kind else engine_warning(sentence)

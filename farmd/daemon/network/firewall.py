@@ -2,7 +2,7 @@
 """Whether the firewall of another server lets clients in.
 
 This covers what `service_probes` cannot: the ports of a database on its standby, and nodes that nobody probes, such as
-those of an earlier release. Each server connects to the next server's own address, to find ports whose packets are
+those of release 80bd2e1d. Each server connects to the next server's own address, to find ports whose packets are
 dropped. It also asks the previous server what that server found out about this one.
 
 A firewall may also reject clients. From outside that looks like a service that listens only on the VIP. So the server

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Notices that the network drops the frames which the nodes of a directed farm send on to each other.
 
-Frames to and from a node before 0.4.0 have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
+Frames to and from release 80bd2e1d have a marked source MAC (`ebpf/forward.h`), which a switch or hypervisor may
 take for a forgery. Every second each node sends such a peer two sealed probes: a plain one from its own address, and a
 marked one. A dead peer, a cut cable or a full queue loses both kinds. So only a plain probe that comes alone counts
 against the network.

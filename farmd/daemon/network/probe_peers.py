@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """How nodes ask each other for probes, and tell each other the results.
 
-They talk in sealed Ethernet frames, because the firewall under test may close every port. A node of a release without
-probes sends no such frames, so nobody asks it, and nobody takes it for better or worse.
+They talk in sealed Ethernet frames, because the firewall under test may close every port. A node of release 80bd2e1d
+sends no such frames, so nobody asks it, and nobody takes it for better or worse.
 
 An announcement without news begins with a space. It goes to a socket of its own, and wakes nobody: in a large cluster
 that would cost more than all else. It is read before the next announcement here, and before any other frame.

@@ -10,8 +10,8 @@ first message of a node that has just started is not believed until it has shown
 kernel's neighbour table would know them too, but only on links that carry heartbeats, and after a NIC was replaced it
 believes in the old one for half a minute.
 
-The same message says whether the sender finds a forwarded frame's hop count in its TTL (`ebpf/forward.h`). Releases
-before 0.4.0 do not, and refuse a message that has anything but addresses. So it is said by one address more.
+The same message says whether the sender finds a forwarded frame's hop count in its TTL (`ebpf/forward.h`). Nodes of
+release 80bd2e1d do not, and refuse a message that has anything but addresses. So it is said by one address more.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _EVERY_S = 1.0
 _SEARCHING_EVERY_S = 0.2
 """While some node is unknown: a farm that has just formed should not wait."""
 READS_TTL = bytes.fromhex("06faffffffff")
-"""Follows the addresses of the interfaces, if there is room. Older releases pass over it."""
+"""Follows the addresses of the interfaces, if there is room. An engine of release 80bd2e1d passes over it."""
 _MOST_MACS = 8
 
 MessageSender = Callable[[ClusterMessage, NodeId | None], None]

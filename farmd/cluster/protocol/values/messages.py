@@ -99,7 +99,7 @@ class Heartbeat:
     writing: bool = False
     """It waits for its disk to take a voter set. Only `status` reads this, to say whose disk holds a change up."""
     reads_repeats: bool = False
-    """It understands `Repeat` and routine datagrams. Version 0.3.0 does not."""
+    """It understands `Repeat` and routine datagrams. An engine of release 80bd2e1d does not."""
     sparing: bool = False
     """It serves and does not vote. So it needs the heartbeats of other such nodes only now and then (`beating`)."""
 

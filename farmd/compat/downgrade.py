@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves the filter from tc to generic XDP before a release is installed that knows no tc filter.
+"""Moves the filter from tc to generic XDP before release 80bd2e1d is installed, which knows no tc filter.
 
-`python -m farmd.filter.downgrade FARM_TOML` is run by the package. That release then takes the link over as at any
+`python -m farmd.compat.downgrade FARM_TOML` is run by the package. That release then takes the link over as at any
 upgrade. Without this it attaches a closed filter of its own, and clients wait until ours has ended (`ebpf/tie.h`).
 """
 
