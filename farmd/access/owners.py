@@ -3,7 +3,7 @@
 
 A name at the provider can change, and can pass to somebody else; only `sub` identifies a person (OpenID Connect Core,
 5.7). So the name finds the account once, and from then on `sub` does. Nodes merge their lists as sets. The list is not
-part of the accounts, because the first release refuses an account with a field that it does not know.
+part of the accounts, because release 80bd2e1d refuses an account with a field that it does not know.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass
 
 from farmd.access.accounts import Account, Accounts
 from farmd.access.openid import Person
+from farmd.base.net.codec import from_json
 from farmd.findings.catalogue.other_systems import ACCOUNT_OF_ANOTHER
 
 
@@ -62,14 +63,6 @@ def render(known: Ownerships) -> str:
 def parse(text: str) -> Ownerships:
     """Raises ValueError if `render` has not written it."""
     try:
-        return frozenset(
-            Ownership(
-                int(one["since_s"]),
-                str(one["name"]),
-                int(one["removals"]),
-                *(str(one[key]) for key in ("issuer", "client", "subject")),
-            )
-            for one in json.loads(text)
-        )
-    except (TypeError, KeyError, OverflowError, RecursionError) as error:
+        return from_json(Ownerships, json.loads(text), is_strict=True)
+    except (TypeError, KeyError, RecursionError) as error:
         raise ValueError("it is not a list of owners") from error

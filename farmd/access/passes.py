@@ -17,7 +17,6 @@ Times are seconds since 1970.
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import hmac
 import json
@@ -114,7 +113,7 @@ def _opened(ring: KeyRing, kind: str, text: str) -> list[Any] | None:
     first, _, second = text.partition(".")
     try:
         data, seal = base64.urlsafe_b64decode(first), base64.urlsafe_b64decode(second)
-    except (binascii.Error, ValueError):
+    except ValueError:
         return None
     if not any(hmac.compare_digest(_seal(key, kind, data), seal) for key in ring.keys.values()):
         return None
@@ -126,7 +125,7 @@ def _name(text: str) -> str:
     """The account that the claims name. The seal is not checked."""
     try:
         return str(json.loads(base64.urlsafe_b64decode(text.partition(".")[0]))[0])
-    except (binascii.Error, ValueError, LookupError, TypeError, RecursionError):
+    except (ValueError, LookupError, TypeError, RecursionError):
         return ""
 
 

@@ -130,8 +130,8 @@ class LocalFarm:
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
         daemon.add(SavedWeights(config, engine, configs.store, lambda: departure.is_wanted))
-        checks = HealthChecks(config, engine.report, self._served, boot_ns, self._module_here)
-        self._ports = MonitoringPorts(config, checks, emit)
+        self._checks = HealthChecks(config, engine.report, self._served, boot_ns, self._module_here)
+        self._ports = MonitoringPorts(config, self._checks, emit)
         daemon.add(self._ports)
         self.backend = DaemonBackend(
             daemon, configs, config, engine, filter_, departure, nodes, self._modules.refuse_data_loss
@@ -186,7 +186,7 @@ class LocalFarm:
 
     def stop_soon(self) -> None:
         """farmd ends and is not restarted at once: tell balancers to send no clients here."""
-        self._ports.stop_soon()
+        self._checks.stopping = True
 
     async def run(self) -> None:
         """Serve until cancelled, or until this node has left the farm."""

@@ -214,9 +214,7 @@ class Daemon:
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-        if (
-            self._stop.is_set()
-        ):  # Open requests need the controllers and the connection to the engine, so they end first.
+        if self._stop.is_set():  # Open requests need the controllers and the line to the engine, so they end first.
             self.events.wake()
             await asyncio.wait([served])
         if self.farm is not None:

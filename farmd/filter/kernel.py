@@ -9,7 +9,6 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from farmd.base.errors import FarmError
@@ -74,9 +73,7 @@ class Descriptor:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 
@@ -313,8 +310,6 @@ def _may_use_bpf() -> bool:
 
 
 def _load_advice(number: int) -> str:
-    if number in (errno.EPERM, errno.EACCES) and not _may_use_bpf():
-        return _AS_ROOT
     if number == errno.EPERM:
         return "The kernel forbids BPF here (container without CAP_BPF, lockdown?); run farmd on the host itself"
     return "The filter needs Linux 6.1 or newer with CONFIG_DEBUG_INFO_BTF; see `uname -r`"

@@ -15,6 +15,7 @@ from starlette.responses import PlainTextResponse, Response
 
 from farmd.base.envelope import envelope, error_data
 from farmd.base.net.http_client import HttpAnswer, StreamPair, exchange
+from farmd.base.net.httpd import read_bytes
 from farmd.findings.catalogue.console import OWN_FARMD_SILENT, OWN_FARMD_TIMED_OUT
 from farmd.findings.finding import FindingKind
 
@@ -62,13 +63,10 @@ class Farmd:
 
     async def pass_on(self, request: Request) -> Response:
         """An endpoint for everything below /v1/."""
-        body = bytearray()
         try:
             async with asyncio.timeout(_BODY_S):
-                async for chunk in request.stream():
-                    body += chunk
-                    if len(body) > _MOST_BYTES:
-                        return PlainTextResponse("too long\n", 413)
+                if (body := await read_bytes(request, _MOST_BYTES)) is None:
+                    return PlainTextResponse("too long\n", 413)
         except TimeoutError:
             return PlainTextResponse("too slow\n", 408)
         headers = {name: request.headers[name] for name in _HEADERS if name in request.headers}
@@ -78,5 +76,5 @@ class Farmd:
         query = f"?{asked}" if asked else ""
         # Use the raw path: a name in it may contain a slash, written as %2F.
         path = request.scope["raw_path"].decode("ascii")
-        answer = await self.ask(request.method, path + query, headers, bytes(body))
+        answer = await self.ask(request.method, path + query, headers, body)
         return Response(answer.body, answer.status, media_type="application/json")

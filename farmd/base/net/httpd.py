@@ -261,13 +261,20 @@ def inherited(name: str) -> socket.socket | None:
     return left
 
 
+async def read_bytes(request: Request, most_bytes: int) -> bytes | None:
+    """Return a request's body, or None as soon as it is longer than `most_bytes`."""
+    body = bytearray()
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > most_bytes:
+            return None
+    return bytes(body)
+
+
 async def read_object(request: Request, most_bytes: int) -> dict[str, Any]:
     """The JSON object in a request's body; an empty body counts as `{}`. Raises BadRequest."""
-    raw = bytearray()
-    async for chunk in request.stream():
-        raw += chunk
-        if len(raw) > most_bytes:
-            raise BadRequest("request body", f"it is longer than {most_bytes} bytes", "Send a shorter one")
+    if (raw := await read_bytes(request, most_bytes)) is None:
+        raise BadRequest("request body", f"it is longer than {most_bytes} bytes", "Send a shorter one")
     try:
         values = json.loads(raw or b"{}")
         json.dumps(values, ensure_ascii=False).encode()  # Half a character, `"\\ud800"`, fits into no file or log.

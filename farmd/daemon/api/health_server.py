@@ -110,10 +110,6 @@ class HealthServer:
         self._server = HttpServer(self._serve, self._socket, LIMITS)
         await self._server.start()
 
-    def stop_soon(self) -> None:
-        """Report the node as unhealthy from now on: this daemon ends, and none follows at once."""
-        self._checks.stopping = True
-
     async def close(self) -> None:
         """Answer the requests that are here, if that takes only a moment, and stop listening."""
         if self._server is not None:

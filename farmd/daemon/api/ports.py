@@ -48,11 +48,6 @@ class MonitoringPorts(Controller):
                 findings.append(kind(**parts_of(error)))
         return StepResult(findings, again_s=None if findings else UNTIL_WOKEN)
 
-    def stop_soon(self) -> None:
-        """farmd ends and is not restarted at once: tell balancers to send no clients here."""
-        if self._health is not None:
-            self._health.stop_soon()
-
     async def end(self, ending: Ending) -> None:
         """Close the ports. The socket of the health URLs is left to the program that a reload starts."""
         self._has_ended = True

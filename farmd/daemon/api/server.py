@@ -15,6 +15,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import cache
+from ipaddress import ip_address
 from typing import Any
 
 from starlette.applications import Starlette
@@ -42,6 +43,9 @@ from farmd.findings.catalogue.api import (
     MALFORMED_REQUEST,
     NO_SUCH_PATH,
     NOT_A_MEMBER_CHANGE,
+    NOT_A_PACKET_KIND,
+    NOT_A_PROTOCOL,
+    NOT_AN_ADDRESS,
     PASS_FOR_ANOTHER_REQUEST,
     ROLE_TOO_LOW,
     VIP_OR_PORT_MISSING,
@@ -54,6 +58,7 @@ from farmd.model.callers import AccessRole, Caller
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.question import PacketKind, Question
+from farmd.model.rules import Protocol
 
 MAX_WAIT_S = 60.0
 """Longest long poll; a client that wants to wait longer asks again."""
@@ -220,18 +225,19 @@ class _Api:
 
     async def explain(self, request: Request) -> Explanation:
         query = Query(request, {"client", "port", "vip", "vport", "protocol", "packet", "id"})
-        client, vip = query.address("client"), query.address("vip")
+        client, vip = (query.parsed(name, ip_address, NOT_AN_ADDRESS, name=name) for name in ("client", "vip"))
         vport = query.optional_port("vport")
         if client is None:
             raise CLIENT_MISSING.error()
-        packet = query.packet()
+        packet = query.parsed("packet", PacketKind, NOT_A_PACKET_KIND, known=PacketKind) or PacketKind.OPENING
         if (vip is None) != (vport is None) and not (packet is PacketKind.ECHO and vport is None):
             raise VIP_OR_PORT_MISSING.error()
         if vip is not None and vip.version != client.version:
             raise IP_VERSIONS_DIFFER.error(vip_version=vip.version, client_version=client.version)
         ident = query.number("id", int, 0, low=0, high=(1 << 32) - 1) if "id" in request.query_params else None
         port = query.optional_port("port")
-        return await self._backend.explain(Question(client, port, vip, vport, query.transport(), packet, ident))
+        protocol = query.parsed("protocol", Protocol, NOT_A_PROTOCOL)
+        return await self._backend.explain(Question(client, port, vip, vport, protocol, packet, ident))
 
     async def predict(self, request: Request) -> PredictionData:
         query = Query(request, {"after", "weight"})

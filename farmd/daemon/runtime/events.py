@@ -28,6 +28,7 @@ from farmd.base.errors import reason
 from farmd.base.files.writer import PatientWriter
 from farmd.base.log import log
 from farmd.base.places import EVENTS_FILE
+from farmd.base.waiting import is_set_within
 from farmd.findings.catalogue import codes_by_event
 from farmd.model.answers import EventData
 
@@ -106,7 +107,7 @@ class EventLog:
         self._keep = keep
         self._now = now or (lambda: datetime.now(UTC))
         self._closed = False
-        self._waiters: set[asyncio.Future[None]] = set()
+        self._news = asyncio.Event()
         self._ring: deque[EventData] = deque(maxlen=keep)
         self._notes: deque[EventData] = deque(maxlen=keep)
         self._stored_id: int | None = None
@@ -176,15 +177,7 @@ class EventLog:
         events = self.since(after, limit)
         if events or wait_s <= 0 or self._closed:
             return events
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiters.add(waiter)
-        try:
-            async with asyncio.timeout(wait_s):
-                await waiter
-        except TimeoutError:
-            return []
-        finally:
-            self._waiters.discard(waiter)
+        await is_set_within(self._news, wait_s)
         return self.since(after, limit)
 
     def close(self) -> None:
@@ -196,9 +189,8 @@ class EventLog:
 
     def wake(self) -> None:
         """Wake the callers of `wait` that are waiting now."""
-        for waiter in self._waiters:
-            if not waiter.done():
-                waiter.set_result(None)
+        self._news.set()
+        self._news = asyncio.Event()
 
     def _store(self) -> None:
         """Write the unsaved events to disk; in the background if the disk is slow."""

@@ -21,6 +21,7 @@ from farmd.access import authenticator, passes
 from farmd.base.errors import BadRequest, FarmError
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
+from farmd.base.net.httpd import read_bytes
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.keyring import KeyRing
@@ -98,7 +99,7 @@ class ClusterNodes(Controller):
 
     async def call(
         self,
-        node: str,
+        node: str | Member,
         method: str,
         path: str,
         body: Mapping[str, Any] | None = None,
@@ -110,25 +111,7 @@ class ClusterNodes(Controller):
 
         Raises what `farmd.client.Client` does, with the node's name; PeerError if it cannot be reached.
         """
-        return await self._call(self._member(node), method, path, body, within_s, caller)
-
-    async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """POST a slow request to another server, and return the data of its answer.
-
-        `member` may have joined since this farmd has read its configuration.
-        """
-        data: Mapping[str, Any] = (await self._call(member, "POST", path, body, _COMMAND_S)).data
-        return data
-
-    async def _call(
-        self,
-        member: Member,
-        method: str,
-        path: str,
-        body: Mapping[str, Any] | None,
-        within_s: float,
-        caller: Caller = _SERVER,
-    ) -> Answer[Any]:
+        member = self._member(node) if isinstance(node, str) else node
         payload = b"" if body is None else json.dumps(body).encode()
         answer = await self._exchange(member, caller, method, path, payload, within_s)
         try:
@@ -137,6 +120,14 @@ class ClusterNodes(Controller):
             if not (NO_SUCH_FIELD.matches(error) or is_unknown_field(error)) or member == self._config.me:
                 raise
             raise PEER_TOO_OLD.error(node=member.name, field=error.subject, me=self._config.me.name) from error
+
+    async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
+        """POST a slow request to another server, and return the data of its answer.
+
+        `member` may have joined since this farmd has read its configuration.
+        """
+        data: Mapping[str, Any] = (await self.call(member, "POST", path, body, within_s=_COMMAND_S)).data
+        return data
 
     async def call_all(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = ANSWER_S
@@ -154,11 +145,8 @@ class ClusterNodes(Controller):
 
     async def _forward(self, request: Request) -> Response:
         """Pass a request on to the node that its path names, and return that node's answer unchanged."""
-        body = bytearray()
-        async for chunk in request.stream():
-            body += chunk
-            if len(body) > _MOST_BYTES:
-                raise BODY_TOO_LONG.error(most_bytes=_MOST_BYTES)
+        if (body := await read_bytes(request, _MOST_BYTES)) is None:
+            raise BODY_TOO_LONG.error(most_bytes=_MOST_BYTES)
         member = self._member(str(request.path_params["node"]))
         # Use the raw path, without `/v1/nodes/NODE`: a name in it may contain a slash, written as %2F.
         start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
@@ -168,7 +156,7 @@ class ClusterNodes(Controller):
         query = f"?{asked}" if asked else ""
         within_s = _seconds(request.headers.get("farmd-within", ""))
         answer = await self._exchange(
-            member, request.state.caller, request.method, f"/v1/{rest}{query}", bytes(body), within_s
+            member, request.state.caller, request.method, f"/v1/{rest}{query}", body, within_s
         )
         return Response(answer.body, answer.status, media_type="application/json")
 
@@ -189,30 +177,26 @@ class ClusterNodes(Controller):
     async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
         """A GET reuses an idle connection, because consoles ask each second. A command always opens a new one."""
         idle = self._idle.setdefault(member.name, [])
+
+        async def through(line: HttpLine) -> HttpAnswer:
+            try:
+                answer = await line.exchange(method, path, headers, body)
+            except BaseException:  # Also when cancelled: the late answer would be read as that of the next request.
+                line.close()
+                raise
+            if line.is_free() and len(idle) < _KEPT:
+                idle.append((line, time.monotonic()))
+            else:
+                line.close()
+            return answer
+
         while method == "GET" and idle:
             line, since_s = idle.pop()
             if time.monotonic() - since_s < _KEPT_S:
                 with suppress(OSError):
-                    return self._keep(idle, line, await self._through(line, method, path, headers, body))
+                    return await through(line)
             line.close()
-        line = HttpLine(await self._connect(member))
-        return self._keep(idle, line, await self._through(line, method, path, headers, body))
-
-    async def _through(
-        self, line: HttpLine, method: str, path: str, headers: Mapping[str, str], body: bytes
-    ) -> HttpAnswer:
-        try:
-            return await line.exchange(method, path, headers, body)
-        except BaseException:  # Also when cancelled: the late answer would be read as that of the next request.
-            line.close()
-            raise
-
-    def _keep(self, idle: list[tuple[HttpLine, float]], line: HttpLine, answer: HttpAnswer) -> HttpAnswer:
-        if line.is_free() and len(idle) < _KEPT:
-            idle.append((line, time.monotonic()))
-        else:
-            line.close()
-        return answer
+        return await through(HttpLine(await self._connect(member)))
 
     async def _connect(self, member: Member) -> StreamPair:
         """Connect to the first address of `member` that answers. Its certificate always names its first address."""

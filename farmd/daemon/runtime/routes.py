@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import MISSING, dataclass, fields
 from functools import cache
-from ipaddress import ip_address
 from math import inf
 from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
@@ -18,16 +17,12 @@ from farmd.findings.catalogue.api import (
     NO_SUCH_FIELD,
     NO_SUCH_PARAMETER,
     NOT_A_NUMBER,
-    NOT_A_PACKET_KIND,
-    NOT_A_PROTOCOL,
-    NOT_AN_ADDRESS,
     OUT_OF_RANGE,
     VALUE_MISSING,
     WRONG_TYPE,
 )
+from farmd.findings.finding import FindingKind
 from farmd.model.callers import AccessRole
-from farmd.model.question import PacketKind
-from farmd.model.rules import Address, Protocol
 
 MAX_BODY_BYTES = 64 * 1024
 
@@ -63,33 +58,13 @@ class Query:
         """The port `name`, if given."""
         return self.number(name, int, 0, low=0, high=65535) if name in self._values else None
 
-    def address(self, name: str) -> Address | None:
-        """The IP address `name`, if given."""
+    def parsed(self, name: str, parse: Callable[[str], _T], refusal: FindingKind, /, **values: object) -> _T | None:
+        """Return the parameter `name`, if given. Raises `refusal` with its text and `values` if `parse` rejects it."""
         text = self._values.get(name)
-        if text is None:
-            return None
         try:
-            return ip_address(text)
+            return None if text is None else parse(text)
         except ValueError as error:
-            raise NOT_AN_ADDRESS.error(name=name, text=repr(text)) from error
-
-    def transport(self) -> Protocol | None:
-        """The transport protocol, if given."""
-        text = self._values.get("protocol")
-        if text is None:
-            return None
-        try:
-            return Protocol(text)
-        except ValueError as error:
-            raise NOT_A_PROTOCOL.error(text=repr(text)) from error
-
-    def packet(self) -> PacketKind:
-        """The kind of packet; one that opens a connection if none is given."""
-        text = self._values.get("packet", PacketKind.OPENING)
-        try:
-            return PacketKind(text)
-        except ValueError as error:
-            raise NOT_A_PACKET_KIND.error(text=repr(text), known=PacketKind) from error
+            raise refusal.error(text=repr(text), **values) from error
 
 
 class BodyField(NamedTuple):
