@@ -18,7 +18,8 @@ from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.client import Client
 from farmd.config.farm.values import METRICS_PORT
-from farmd.metrics.exporter import facts_of, registry_of
+from farmd.metrics.exporter import registry_of
+from farmd.metrics.families import ExporterFacts
 from farmd.metrics.server import MetricsServer
 from farmd.model.nodes import Role
 
@@ -38,7 +39,7 @@ async def _serve(arguments: argparse.Namespace) -> None:
     client = Client(arguments.socket)
     status = client.status()
     role = next((Role(member["role"]) for member in status.data["members"] if member["self"]), Role.NODE)
-    facts = facts_of(status.data["farm"], status.node, role)
+    facts = ExporterFacts(status.data["farm"], status.node, role)
     registry = registry_of(client, facts, arguments.state_dir)
     server = MetricsServer(registry, arguments.host, arguments.port)
     await server.start()

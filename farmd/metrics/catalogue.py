@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 
 
 class MetricType(StrEnum):
@@ -23,145 +24,101 @@ COMMON_LABELS = ("farm", "node")
 class Spec:
     """A metric: its name, type and labels besides `COMMON_LABELS`, and what it says. No label ever names a client."""
 
-    name: str
     kind: MetricType
+    name: str
     labels: tuple[str, ...]
     help: str
 
 
+_gauge = partial(Spec, MetricType.GAUGE)
+_counter = partial(Spec, MetricType.COUNTER)
+_histogram = partial(Spec, MetricType.HISTOGRAM)
+
 _SPECS = (
     # This node.
-    Spec(
-        "farm_up", MetricType.GAUGE, ("role",), "1 if this node does its part: it serves under a valid lease, or votes."
-    ),
-    Spec("farm_build_info", MetricType.GAUGE, ("version", "python"), "Always 1; the labels say which release runs."),
-    Spec(
-        "farm_config_info",
-        MetricType.GAUGE,
-        ("profile", "delivery"),
-        "Always 1; the labels say how the farm is set up.",
-    ),
-    Spec(
-        "farm_config_hash_info",
-        MetricType.GAUGE,
-        ("hash",),
-        "Always 1; the hash of what nodes must agree on in farm.toml.",
-    ),
-    Spec("farm_phase", MetricType.GAUGE, ("phase",), "1 for the phase that this node is in, 0 for the others."),
-    Spec(
-        "farm_exclusive", MetricType.GAUGE, (), "0 while this node serves alone without proof that its peer does not."
-    ),
-    Spec(
-        "farm_lease_left_seconds",
-        MetricType.GAUGE,
-        (),
-        "What is left of this node's kernel lease; 0 = it accepts nothing.",
-    ),
-    Spec("farm_healthy", MetricType.GAUGE, (), "1 if the cluster is healthy, as `farmctl status --check` says."),
-    Spec(
+    _gauge("farm_up", ("role",), "1 if this node does its part: it serves under a valid lease, or votes."),
+    _gauge("farm_build_info", ("version", "python"), "Always 1; the labels say which release runs."),
+    _gauge("farm_config_info", ("profile", "delivery"), "Always 1; the labels say how the farm is set up."),
+    _gauge("farm_config_hash_info", ("hash",), "Always 1; the hash of what nodes must agree on in farm.toml."),
+    _gauge("farm_phase", ("phase",), "1 for the phase that this node is in, 0 for the others."),
+    _gauge("farm_exclusive", (), "0 while this node serves alone without proof that its peer does not."),
+    _gauge("farm_lease_left_seconds", (), "What is left of this node's kernel lease; 0 = it accepts nothing."),
+    _gauge("farm_healthy", (), "1 if the cluster is healthy, as `farmctl status --check` says."),
+    _gauge(
         "farm_service_state",
-        MetricType.GAUGE,
         ("service", "state"),
         "1 for the cluster's verdict on a service (served, at-risk, down or stopped), 0 for the others.",
     ),
-    Spec("farm_problems", MetricType.GAUGE, ("severity",), "Problems that this node reports."),
-    Spec(
+    _gauge("farm_problems", ("severity",), "Problems that this node reports."),
+    _gauge(
         "farm_problem",
-        MetricType.GAUGE,
         ("code", "severity"),
         "The problems of this node with each code. `farmctl help CODE` explains one.",
     ),
     # The filter.
-    Spec(
-        "farm_filter_attached",
-        MetricType.GAUGE,
-        ("interface", "mode"),
-        "1 for the mode in which the filter is attached.",
-    ),
-    Spec(
+    _gauge("farm_filter_attached", ("interface", "mode"), "1 for the mode in which the filter is attached."),
+    _counter(
         "farm_filter_packets_total",
-        MetricType.COUNTER,
         ("rule", "verdict", "reason"),
         "Packets for a VIP, by what the filter did and why; the rule is empty where none applied.",
     ),
     # The view.
-    Spec("farm_view_epoch", MetricType.GAUGE, (), "Number of the view that this node has adopted."),
-    Spec("farm_view_started", MetricType.GAUGE, (), "1 once a majority promised this node's view."),
-    Spec("farm_view_start_timestamp_seconds", MetricType.GAUGE, (), "When this node's view started."),
-    Spec("farm_buckets", MetricType.GAUGE, ("group",), "Buckets of a group."),
+    _gauge("farm_view_epoch", (), "Number of the view that this node has adopted."),
+    _gauge("farm_view_started", (), "1 once a majority promised this node's view."),
+    _gauge("farm_view_start_timestamp_seconds", (), "When this node's view started."),
+    _gauge("farm_buckets", ("group",), "Buckets of a group."),
     # The members, as this node sees them.
-    Spec("farm_member_info", MetricType.GAUGE, ("member", "number", "role", "voter"), "Always 1; who is in farm.toml."),
-    Spec("farm_member_state", MetricType.GAUGE, ("member", "state"), "1 for the state of a member, 0 for the others."),
-    Spec("farm_member_state_timestamp_seconds", MetricType.GAUGE, ("member",), "Since when a member is in its state."),
-    Spec(
-        "farm_member_silence_seconds", MetricType.GAUGE, ("member",), "Time since the last heartbeat of another member."
-    ),
-    Spec(
+    _gauge("farm_member_info", ("member", "number", "role", "voter"), "Always 1; who is in farm.toml."),
+    _gauge("farm_member_state", ("member", "state"), "1 for the state of a member, 0 for the others."),
+    _gauge("farm_member_state_timestamp_seconds", ("member",), "Since when a member is in its state."),
+    _gauge("farm_member_silence_seconds", ("member",), "Time since the last heartbeat of another member."),
+    _gauge(
         "farm_member_weight",
-        MetricType.GAUGE,
         ("member", "group", "kind"),
         "Weight as configured, and as it counts now: effective is 0 while drained or away.",
     ),
-    Spec(
-        "farm_member_buckets", MetricType.GAUGE, ("member", "group"), "Buckets that a member owns in this node's view."
-    ),
-    Spec(
+    _gauge("farm_member_buckets", ("member", "group"), "Buckets that a member owns in this node's view."),
+    _gauge(
         "farm_member_hindered",
-        MetricType.GAUGE,
         ("member", "group", "reason"),
         "1 for a group of which a member takes no new clients: its application is gone, or came back just now.",
     ),
-    Spec("farm_member_connections", MetricType.GAUGE, ("member",), "Connections to VIPs that live on a member."),
-    Spec("farm_member_held_connections", MetricType.GAUGE, ("member",), "Those of them whose bucket has moved away."),
+    _gauge("farm_member_connections", ("member",), "Connections to VIPs that live on a member."),
+    _gauge("farm_member_held_connections", ("member",), "Those of them whose bucket has moved away."),
     # This server's mirrors.
-    Spec("farm_mirror_serving", MetricType.GAUGE, ("mirror",), "1 while applications can use a mirror on either node."),
-    Spec("farm_mirror_in_sync", MetricType.GAUGE, ("mirror",), "1 while both copies of a mirror are equal."),
+    _gauge("farm_mirror_serving", ("mirror",), "1 while applications can use a mirror on either node."),
+    _gauge("farm_mirror_in_sync", ("mirror",), "1 while both copies of a mirror are equal."),
     # This node's modules.
-    Spec("farm_module_serving", MetricType.GAUGE, ("module",), "1 while this node has clients of a module."),
-    Spec("farm_module_standby", MetricType.GAUGE, ("module",), "1 while this node is the standby of a module."),
-    Spec("farm_module_restarts", MetricType.GAUGE, ("module",), "Restarts because of failures that still count."),
-    Spec("farm_trial_passed", MetricType.GAUGE, ("module",), "1 if a module last started on a clone of its copy here."),
-    Spec("farm_check_up", MetricType.GAUGE, ("module", "resource"), "1 while a check says that everything is fine."),
+    _gauge("farm_module_serving", ("module",), "1 while this node has clients of a module."),
+    _gauge("farm_module_standby", ("module",), "1 while this node is the standby of a module."),
+    _gauge("farm_module_restarts", ("module",), "Restarts because of failures that still count."),
+    _gauge("farm_trial_passed", ("module",), "1 if a module last started on a clone of its copy here."),
+    _gauge("farm_check_up", ("module", "resource"), "1 while a check says that everything is fine."),
     # This node's shared paths.
-    Spec("farm_sync_version", MetricType.GAUGE, ("path",), "The version of a shared path on this node; 0: none yet."),
-    Spec("farm_sync_current", MetricType.GAUGE, ("path",), "1 unless a shared path keeps clients from this node."),
-    Spec("farm_sync_local_changes", MetricType.GAUGE, ("path",), "Names that were changed on this node only."),
+    _gauge("farm_sync_version", ("path",), "The version of a shared path on this node; 0: none yet."),
+    _gauge("farm_sync_current", ("path",), "1 unless a shared path keeps clients from this node."),
+    _gauge("farm_sync_local_changes", ("path",), "Names that were changed on this node only."),
     # What happened, counted on this node; goes on over restarts of farmd.
-    Spec("farm_views_started_total", MetricType.COUNTER, (), "Views that started on this node."),
-    Spec("farm_membership_changes_total", MetricType.COUNTER, ("reason",), "What new views changed, by reason."),
-    Spec(
+    _counter("farm_views_started_total", (), "Views that started on this node."),
+    _counter("farm_membership_changes_total", ("reason",), "What new views changed, by reason."),
+    _histogram(
         "farm_failover_duration_seconds",
-        MetricType.HISTOGRAM,
         ("phase",),
         "Takeover after a failure: detect (last heartbeat to new view), agree (to its start), program (to open).",
     ),
-    Spec("farm_leases_lost_total", MetricType.COUNTER, (), "How often this node's lease ended while it served."),
-    Spec("farm_engine_stalls_total", MetricType.COUNTER, (), "How often this node's engine stood still too long."),
-    Spec("farm_mirror_stalls_total", MetricType.COUNTER, (), "How often writes waited long for another server's disk."),
-    Spec(
-        "farm_mirror_agents_lost_total", MetricType.COUNTER, (), "How often a mirror's agent ended without a command."
-    ),
-    Spec("farm_engine_starts_total", MetricType.COUNTER, (), "How often farmd started an engine."),
-    Spec(
-        "farm_requests_total",
-        MetricType.COUNTER,
-        ("outcome",),
-        "Drain, ready and weight requests, by what became of them.",
-    ),
-    Spec(
-        "farm_config_reloads_total", MetricType.COUNTER, ("outcome",), "Reloads of farm.toml, by what became of them."
-    ),
+    _counter("farm_leases_lost_total", (), "How often this node's lease ended while it served."),
+    _counter("farm_engine_stalls_total", (), "How often this node's engine stood still too long."),
+    _counter("farm_mirror_stalls_total", (), "How often writes waited long for another server's disk."),
+    _counter("farm_mirror_agents_lost_total", (), "How often a mirror's agent ended without a command."),
+    _counter("farm_engine_starts_total", (), "How often farmd started an engine."),
+    _counter("farm_requests_total", ("outcome",), "Drain, ready and weight requests, by what became of them."),
+    _counter("farm_config_reloads_total", ("outcome",), "Reloads of farm.toml, by what became of them."),
     # The engine, since it was started.
-    Spec(
-        "farm_engine_datagrams_dropped_total",
-        MetricType.COUNTER,
-        ("reason",),
-        "Datagrams that the engine did not accept.",
-    ),
-    Spec("farm_engine_send_errors_total", MetricType.COUNTER, (), "Datagrams that the kernel refused to send."),
+    _counter("farm_engine_datagrams_dropped_total", ("reason",), "Datagrams that the engine did not accept."),
+    _counter("farm_engine_send_errors_total", (), "Datagrams that the kernel refused to send."),
     # The exporter.
-    Spec("farm_collector_success", MetricType.GAUGE, ("collector",), "1 if this part of the scrape could be read."),
-    Spec("farm_collector_duration_seconds", MetricType.GAUGE, ("collector",), "How long this part of the scrape took."),
+    _gauge("farm_collector_success", ("collector",), "1 if this part of the scrape could be read."),
+    _gauge("farm_collector_duration_seconds", ("collector",), "How long this part of the scrape took."),
 )
 
 CATALOGUE = {spec.name: spec for spec in _SPECS}

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import logging
-import platform
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -16,13 +15,11 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 from prometheus_client.process_collector import ProcessCollector
 
-from farmd import __version__
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.metrics.families import ExporterFacts, Reading, Scrape, families
 from farmd.metrics.totals import Memory, Totals
 from farmd.model.answers import EventData
-from farmd.model.nodes import Role
 
 MEMORY_FILE = "metrics.json"
 """In the state folder: the totals made from events."""
@@ -32,11 +29,6 @@ _PAGE = 1000
 
 _log = logging.getLogger(__name__)
 _T = TypeVar("_T")
-
-
-def facts_of(farm: str, node: str, role: Role) -> ExporterFacts:
-    """The facts of an exporter of this release."""
-    return ExporterFacts(farm, node, role, __version__, platform.python_version())
 
 
 def registry_of(client: Client, facts: ExporterFacts, state_dir: Path | None) -> CollectorRegistry:

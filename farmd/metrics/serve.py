@@ -5,7 +5,8 @@ from __future__ import annotations
 
 from farmd.client import Client
 from farmd.config.farm.values import FarmConfig
-from farmd.metrics.exporter import facts_of, registry_of
+from farmd.metrics.exporter import registry_of
+from farmd.metrics.families import ExporterFacts
 from farmd.metrics.server import MetricsServer
 
 _PATIENCE_S = 2.0
@@ -20,7 +21,7 @@ async def serve(config: FarmConfig) -> MetricsServer | None:
     """
     if config.metrics is None:
         return None
-    facts = facts_of(config.farm, config.me.name, config.me.role)
+    facts = ExporterFacts(config.farm, config.me.name, config.me.role)
     registry = registry_of(Client(config.api_socket, timeout_s=_PATIENCE_S), facts, config.state_dir)
     server = MetricsServer(registry, config.metrics.address, config.metrics.port)
     await server.start()

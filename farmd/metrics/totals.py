@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -19,8 +19,8 @@ from farmd.base.files.durable import replace_file
 from farmd.model.answers import EventData
 from farmd.model.events import EventType
 
-"""The event that carries how long each phase of a takeover took, in nanoseconds: `detect_ns` and so on."""
 PHASES = ("detect", "agree", "program")
+"""The event of a failover has the length of each in nanoseconds: `detect_ns` and so on."""
 BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 750, 1000, 1500, 2500, 5000, 10000)
 """Upper bounds of the histogram's buckets; the timings promise takeovers around 350 and 600 ms."""
 
@@ -41,10 +41,6 @@ class Durations:
         return Durations(counts, self.sum_ns + duration_ns)
 
 
-def _no_durations() -> dict[str, Durations]:
-    return {phase: Durations() for phase in PHASES}
-
-
 @dataclass(frozen=True, slots=True)
 class Totals:
     """Events so far by type, takeover times by phase, and the last event that is in them."""
@@ -52,7 +48,7 @@ class Totals:
     last_id: int = 0
     last_at: str = ""
     counts: Mapping[str, int] = field(default_factory=dict)
-    failovers: Mapping[str, Durations] = field(default_factory=_no_durations)
+    failovers: Mapping[str, Durations] = field(default_factory=lambda: dict.fromkeys(PHASES, Durations()))
 
     def fold(self, events: Iterable[EventData]) -> Totals:
         """With the events that are not in yet. Ids that begin again are a new log: there, later events are new."""
@@ -86,19 +82,8 @@ class Memory:
     def save(self, totals: Totals) -> None:
         """Replace the file as a whole. Raises OSError when the disk refuses; the file is then as it was."""
         if self._path is not None:
-            replace_file(self._path, json.dumps(_encode(totals)).encode())
-
-
-def _encode(totals: Totals) -> dict[str, Any]:
-    failovers = {phase: {"counts": one.counts, "sum_ns": one.sum_ns} for phase, one in totals.failovers.items()}
-    return {
-        "version": _VERSION,
-        "last_id": totals.last_id,
-        "last_at": totals.last_at,
-        "counts": dict(totals.counts),
-        "bounds_ms": BOUNDS_MS,
-        "failovers": failovers,
-    }
+            data = {"version": _VERSION, "bounds_ms": BOUNDS_MS, **asdict(totals)}
+            replace_file(self._path, json.dumps(data).encode())
 
 
 def _decode(data: dict[str, Any]) -> Totals:

@@ -27,7 +27,8 @@ from prometheus_client.registry import Collector
 from farmd.base.errors import KernelError, PeerError
 from farmd.client import Answer, Client
 from farmd.config.farm.values import Listen
-from farmd.metrics.exporter import MEMORY_FILE, facts_of, registry_of
+from farmd.metrics.exporter import MEMORY_FILE, registry_of
+from farmd.metrics.families import ExporterFacts
 from farmd.metrics.serve import serve
 from farmd.metrics.server import MetricsServer
 from farmd.model.nodes import Role
@@ -35,7 +36,7 @@ from tests.unit.fake_farmd import Served, serving
 from tests.unit.farms import config
 
 HERE = ip_address("127.0.0.1")
-FACTS = facts_of("web", "node1", Role.NODE)
+FACTS = ExporterFacts("web", "node1", Role.NODE)
 
 
 @pytest.fixture
