@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.errors import FarmError
-from farmd.console.seen import GONE, Seen, share
+from farmd.console.seen import Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.copies import CopyPair, pair, pairs
@@ -27,7 +27,7 @@ from farmd.findings.fates import takes_over
 from farmd.findings.finding import reworded
 from farmd.findings.legacy import remedy_of
 from farmd.model.answers import MemberData, PredictionData
-from farmd.model.nodes import MAX_WEIGHT, MemberChange, Role
+from farmd.model.nodes import MAX_WEIGHT, SILENT, MemberChange, Role
 
 _ON_ONE = ("start", "stop", "restart", "swap", "prim", "first", "pause", "resume", "boot-off", "boot-auto")
 """Commands about a module on one server."""
@@ -243,9 +243,9 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
         raise CONSOLE_CANNOT_REMOVE_ITSELF.error(
             node=name, others=" or ".join(one["name"] for one in others) or "another server"
         )
-    is_gone = member["state"] in GONE
+    is_gone = member["state"] in SILENT
     also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]
-    away = [one["name"] for one in others if one["state"] in GONE]
+    away = [one["name"] for one in others if one["state"] in SILENT]
     also += [say("removal.away", nodes=", ".join(away))] if away else []
     if alone := is_gone and seen.votes[0] < seen.votes[2]:
         also.append(say("removal.alone", node=name))
@@ -305,14 +305,12 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
 
 def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
     """The servers before and after `node` and the one that is ready change places."""
-    nodes = [one["name"] for one in seen.nodes]
-    now = next((slabs(seen, one) for one in services(seen) if one.name == name), [])
-    ready = next((place for place, slab in enumerate(now) if slab.state == "ready"), None)
-    if ready is None or node not in nodes:
+    now = next((slabs(seen, one) for one in services(seen) if one.name == name), {})
+    ready = next((other for other, slab in now.items() if slab.state == "ready"), None)
+    if ready is None or node not in now:
         return (), ()
-    then, here = list(now), nodes.index(node)
-    then[here], then[ready] = now[ready], now[here]
-    return tuple(now), tuple(then)
+    then = now | {node: now[ready], ready: now[node]}
+    return tuple(now.values()), tuple(then.values())
 
 
 def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:

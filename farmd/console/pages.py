@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -56,8 +56,8 @@ class Page:
     seen: Seen
     here: str = "overview"
     """Which tab it belongs to."""
-    values: Mapping[str, Any] | None = None
-    answers: tuple[Statement, ...] = ()
+    values: Mapping[str, Any] = field(default_factory=dict)
+    answers: Sequence[Statement] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "idle_vips": overview.idle_vips(seen),
         **await _chart(visit, seen, wanted, say("chart.traffic"), [one["name"] for one in seen.nodes], seen.stories),
     }
-    return Page("overview.html", seen.farm, seen, values=values, answers=tuple(answers))
+    return Page("overview.html", seen.farm, seen, values=values, answers=answers)
 
 
 async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -103,7 +103,7 @@ async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page
         "role": nodepage.role(seen, member),
         **await _chart(visit, seen, wanted, say("chart.connections"), [member["name"]], seen.stories),
     }
-    return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=tuple(answers))
+    return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=answers)
 
 
 async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -136,7 +136,6 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
         "decisions": servicepage.decisions(seen, one),
         "client": client,
         "who": None,
-        "failure": None,
     }
     if client and rules:
         asked = {"client": client, "vip": rules[0]["vip"], "vport": rules[0]["port"]}
@@ -146,7 +145,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
         except FarmError as error:
             values["failure"] = error
     title = f"{one.title}: {answers[0].says}"
-    return Page("service.html", title, seen, values=values, answers=tuple(answers))
+    return Page("service.html", title, seen, values=values, answers=answers)
 
 
 async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
@@ -202,18 +201,18 @@ async def story(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pag
         "budget": storypage.budget(found["budget"]),
         "report": storypage.report(found),
     }
-    return Page("story.html", found["text"], seen, "events", values, tuple(answers))
+    return Page("story.html", found["text"], seen, "events", values, answers)
 
 
 async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """The question before a command."""
     seen = await poller.poll(visit)
     asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
-    return Page("command.html", asked.title, seen, values={"question": asked, "failure": None, "loss": ""})
+    return Page("command.html", asked.title, seen, values={"question": asked, "loss": ""})
 
 
 async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
-    """`asked` with the shares before and after, if farmd can predict them. The first release cannot."""
+    """`asked` with the shares before and after, if farmd can predict them. Release 80bd2e1d cannot."""
     if asked.preview is not None:
         with suppress(FarmError):
             return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
@@ -227,7 +226,7 @@ async def join(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
 
 async def add_vip(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """The form for a VIP and its ports; `?vip=ADDRESS` fills it in."""
-    values = {"given": wanted.query, "failure": None}
+    values = {"given": wanted.query}
     return Page("add-vip.html", say("vip.title"), await poller.poll(visit), "configuration", values)
 
 
@@ -307,7 +306,6 @@ async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "prices": [],
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
-        "failure": None,
         "mistakes": [],
         "said": "",
     }
@@ -324,7 +322,7 @@ async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pag
     seen = await poller.poll(visit)
     known = (await visit.get("/v1/users")).data["users"]
     changes = next((one for one in known if one["name"] == wanted.query.get("name")), None)
-    values = {"users": known, "roles": list(AccessRole)[1:], "failure": None, "changes": changes, "token": ""}
+    values = {"users": known, "roles": list(AccessRole)[1:], "changes": changes, "token": ""}
     values["given"] = changes or {}
     return Page("users.html", say("user.title"), seen, "users", values)
 
@@ -332,7 +330,7 @@ async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pag
 async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Another version of farmd for all servers, and how that goes."""
     seen = await poller.poll(visit)
-    values: dict[str, Any] = {"installed": "", "lines": [], "failure": None}
+    values: dict[str, Any] = {"installed": "", "lines": []}
     try:
         answers = await _of_all(seen, visit, "upgrade")
         last = max(answers.values(), key=lambda one: one.get("of_all_at", ""))  # It may have begun at another server.

@@ -23,8 +23,6 @@ from farmd.model.answers import (
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.storydata import StoryData
 
-GONE = SILENT
-"""States of a node that nobody hears."""
 LOST = (MemberState.FAILED, MemberState.UNSEEN)
 """States of a node that fell silent without a command."""
 
@@ -71,7 +69,7 @@ class Seen:
     @property
     def living(self) -> list[MemberData]:
         """The serving members that are heard."""
-        return [member for member in self.nodes if member["state"] not in GONE]
+        return [member for member in self.nodes if member["state"] not in SILENT]
 
     def member(self, name: str) -> MemberData | None:
         """The member called `name`."""
@@ -116,7 +114,7 @@ class Seen:
         The store's vote is there only if each server that answers reaches it: any of them may need it.
         """
         voters = [member for member in self.status["members"] if member["voter"]]
-        present = sum(member["state"] not in GONE for member in voters)
+        present = sum(member["state"] not in SILENT for member in voters)
         store = self.third_vote
         whole = len(voters) + (store is not None)
         needed = 1 if self.status["profile"] == "available" else whole // 2 + 1
@@ -156,7 +154,9 @@ class Seen:
     def lost(self) -> list[MemberData]:
         """Members that fell silent; those that left, too, if without them nobody may serve."""
         present, _, needed = self.votes
-        return [member for member in self.status["members"] if member["state"] in (LOST if present >= needed else GONE)]
+        return [
+            member for member in self.status["members"] if member["state"] in (LOST if present >= needed else SILENT)
+        ]
 
     def only_says_lost(self, problem: ProblemData) -> bool:
         """Whether a problem only says that another server is lost."""

@@ -11,11 +11,11 @@ from urllib.parse import quote, unquote
 
 from jinja2 import Environment
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, RedirectResponse, Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from farmd.base.errors import FarmError, NotPermitted
-from farmd.console.visit import HEADERS, RULES, AsksFarmd, ask, client_of, form_of, is_ours, remember
+from farmd.console.visit import AsksFarmd, ask, client_of, form_of, html_response, is_ours, remember
 from farmd.findings.catalogue.other_systems import PROVIDER_DENIES_LOGIN
 
 _COOKIE = "__Host-farmd-openid"
@@ -85,7 +85,7 @@ class SignIn:
                 return await self._page(request, to, error)
             # After a change farmd restarts here, too. The browser asks again, and nobody has to sign in.
             html = self._templates.get_template("error.html").render(error=error, status=503)
-            return HTMLResponse(html, 503, {"Content-Security-Policy": RULES, **HEADERS})
+            return html_response(html, 503)
         response = RedirectResponse(to, 303)
         remember(response, session)
         return response
@@ -99,7 +99,7 @@ class SignIn:
             company = (await self._ask(request, "GET", "/v1/openid"))["title"]
         values = {"failure": failure, "to": to, "host": request.url.hostname, "company": company}
         html = self._templates.get_template("login.html").render(values)
-        return HTMLResponse(html, 403 if failure else 200, {"Content-Security-Policy": RULES, **HEADERS})
+        return html_response(html, 403 if failure else 200)
 
 
 def _own(to: str) -> str:

@@ -10,7 +10,7 @@ import math
 import re
 import time
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache
@@ -45,6 +45,7 @@ from farmd.console.visit import (
     Visit,
     client_of,
     form_of,
+    html_response,
     is_ours,
     remember,
     visit_of,
@@ -60,6 +61,7 @@ from farmd.model.rules import at_port
 _STATIC = Path(__file__).with_name("static")
 _KINDS = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _LIVE = re.compile(r"<!--live (\w+)-->(.*?)<!--/live-->", re.DOTALL)
+_STATUS = {"not-found": 404, "not-permitted": 403, "refused": 409, "bad-request": 400}
 _EVERY_S = 1.0
 _SESSION_S = 30.0
 _PIECE = 512 << 10
@@ -84,38 +86,52 @@ class Console:
         self._makes: WeakValueDictionary[_Shown, asyncio.Lock] = WeakValueDictionary()
         """Held while such parts are made: one lock for all would stop all pages while one waits for a dead server."""
         self._templates = _templates()
-        self._pages = [(Route(path, self._page), make, least) for path, make, least in PAGES]
+        self._pages = [(self._route(path, self._page), make, least) for path, make, least in PAGES]
 
     @property
     def routes(self) -> list[Route]:
         """All paths of the console."""
+        forms = {
+            "/add/server": self._invite,
+            "/add/vip": self._add_vip,
+            "/add/module": self._add_module,
+            "/add/package": self._add_package,
+            "/users": self._set_user,
+            "/configuration": self._configure,
+            "/order/{what}": self._command,
+            "/support": self._support,
+            "/upgrade": self._upgrade,
+        }
         return [
             *SignIn(self._farmd, self._templates).routes,
             Route("/live", self._live),
             Route("/static/{file}", self._static),
-            Route("/add/server", self._invite, methods=["POST"]),
-            Route("/manual/{topic}", self._manual),
-            Route("/add/vip", self._add_vip, methods=["POST"]),
-            Route("/add/module", self._add_module, methods=["POST"]),
-            Route("/add/package", self._add_package, methods=["POST"]),
-            Route("/users", self._set_user, methods=["POST"]),
-            Route("/configuration", self._configure, methods=["POST"]),
-            Route("/order/{what}", self._command, methods=["POST"]),
-            Route("/support", self._support, methods=["POST"]),
-            Route("/upgrade", self._upgrade, methods=["POST"]),
+            self._route("/manual/{topic}", self._manual),
+            *(self._route(path, answer, "POST") for path, answer in forms.items()),
             *(route for route, _, _ in self._pages),
         ]
+
+    def _route(self, path: str, answer: Callable[[Request], Awaitable[Response]], method: str = "GET") -> Route:
+        """Return a route that shows the error page if `answer` raises FarmError."""
+
+        async def guarded(request: Request) -> Response:
+            try:
+                return await answer(request)
+            except FarmError as error:
+                status = _STATUS.get(error.code, 503)
+                return html_response(
+                    self._templates.get_template("error.html").render(error=error, status=status), status
+                )
+
+        return Route(path, guarded, methods=[method])
 
     # -- pages ----------------------------------------------------------------------------------------------------
 
     async def _page(self, request: Request) -> Response:
-        try:
-            visit = await visit_of(self._farmd, request)
-            if visit is None:
-                return _to_login(request)
-            return self._html(await self._make(visit, request.url.path, dict(request.query_params)), visit)
-        except FarmError as error:
-            return self._failed(error)
+        visit = await visit_of(self._farmd, request)
+        if visit is None:
+            return _to_login(request)
+        return self._html(await self._make(visit, request.url.path, dict(request.query_params)), visit)
 
     async def _make(self, visit: Visit, path: str, query: Mapping[str, str]) -> Page:
         """The page at `path` for this person. Raises FarmError."""
@@ -153,28 +169,22 @@ class Console:
             others=others,
             may_open=lambda path: visit.role.may(self._least(path)),
             version=__version__,
-            **{**(page.values or {}), **more},
+            **{"failure": None, **page.values, **more},
         )
         # An open page asks them whether they answer, before it goes there. Rules cannot name IPv6 addresses.
         rules = " ".join((f"{RULES}; connect-src 'self'", *(url for _, url in others if "[" not in url)))
-        response = HTMLResponse(html, status, {"Content-Security-Policy": rules, **HEADERS})
+        response = html_response(html, status, rules)
         remember(response, visit.renewed)
         return response
-
-    def _failed(self, error: FarmError) -> HTMLResponse:
-        status = {"not-found": 404, "not-permitted": 403, "refused": 409, "bad-request": 400}.get(error.code, 503)
-        html = self._templates.get_template("error.html").render(error=error, status=status)
-        return HTMLResponse(html, status, {"Content-Security-Policy": RULES, **HEADERS})
 
     async def _manual(self, request: Request) -> Response:
         """A page of the manual, by its topic or a finding's code. It needs no sign-in, so it works without farmd."""
         asked = str(request.path_params["topic"])
         try:
             page = manual_page(manual_href(asked).rpartition("/")[2])
-        except (KeyError, OSError):
-            return self._failed(NO_SUCH_PAGE.error(path=asked))
-        html = self._templates.get_template("manual.html").render(manual=page)
-        return HTMLResponse(html, headers={"Content-Security-Policy": RULES, **HEADERS})
+        except (KeyError, OSError) as error:
+            raise NO_SUCH_PAGE.error(path=asked) from error
+        return html_response(self._templates.get_template("manual.html").render(manual=page))
 
     async def _static(self, request: Request) -> Response:
         file = _STATIC / str(request.path_params["file"])
@@ -200,12 +210,9 @@ class Console:
         return visit
 
     async def _command(self, request: Request) -> Response:
-        try:
-            visit, form = await self._submitted(request)
-            seen = await self._poller.poll(visit)
-            asked = question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
-        except FarmError as error:
-            return self._failed(error)
+        visit, form = await self._submitted(request)
+        seen = await self._poller.poll(visit)
+        asked = question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
         later = asked.can_wait and "later" in form
         try:
             for call in (planned(asked.title, asked.calls, form.get("at", "")),) if later else asked.calls:
@@ -222,26 +229,20 @@ class Console:
         return RedirectResponse("/" if later else asked.back, 303)
 
     async def _invite(self, request: Request) -> Response:
-        try:
-            visit, _ = await self._submitted(request)
-            invitation = (await visit.command("POST", "/v1/invitations", {})).data
-            page = Page("join.html", say("join.title"), await self._poller.poll(visit))
-            until = datetime.now(UTC) + timedelta(seconds=invitation["valid_s"])
-            return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
-        except FarmError as error:
-            return self._failed(error)
+        visit, _ = await self._submitted(request)
+        invitation = (await visit.command("POST", "/v1/invitations", {})).data
+        page = Page("join.html", say("join.title"), await self._poller.poll(visit))
+        until = datetime.now(UTC) + timedelta(seconds=invitation["valid_s"])
+        return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
 
     async def _add_vip(self, request: Request) -> Response:
         """Show the editor with the new tables in farm.toml, checked and ready to be tried."""
-        try:
-            visit, form = await self._submitted(request)
-            page = await self._make(visit, "/configuration", {})
-            asking = await self._make(visit, "/add/vip", form)
-        except FarmError as error:
-            return self._failed(error)
+        visit, form = await self._submitted(request)
+        page = await self._make(visit, "/configuration", {})
+        asking = await self._make(visit, "/add/vip", form)
         taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
         try:
-            text = with_ports((page.values or {})["text"], form.get("vip", ""), form.get("ports", ""), taken)
+            text = with_ports(page.values["text"], form.get("vip", ""), form.get("ports", ""), taken)
             said = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
@@ -251,11 +252,8 @@ class Console:
 
     async def _add_module(self, request: Request) -> Response:
         """On all servers at once; it is taken back unless somebody keeps it."""
-        try:
-            visit, form = await self._submitted(request)
-            seen = await self._poller.poll(visit)
-        except FarmError as error:
-            return self._failed(error)
+        visit, form = await self._submitted(request)
+        seen = await self._poller.poll(visit)
         text = form.get("text", "").replace("\r\n", "\n")
         body, later = {"module": form.get("name", ""), "module_toml": text}, "later" in form
         # The server stops it for the new mirror, and nobody else would say whose files that begins with.
@@ -277,22 +275,17 @@ class Console:
 
     async def _add_package(self, request: Request) -> Response:
         """A packed module: first what it would do and its macros as fields, then as `_add_module`."""
-        try:
-            visit = await self._giver(request)
-            if request.headers.get("content-type", "").startswith("multipart/"):
-                file = FormFile(request)
-                form = {"package": b64encode(await file.whole(_PACKAGE)).decode()}
-                form["name"] = add.name_of(file.name)
-            else:
-                form = await form_of(request)
-            seen = await self._poller.poll(visit)
-            node, body = form.get("node", seen.asked), add.packed(form)
-            review = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
-        except FarmError as error:
-            return self._failed(error)
-        page = Page(
-            "add-package.html", say("add.title"), seen, values={"form": form, "review": review, "failure": None}
-        )
+        visit = await self._giver(request)
+        if request.headers.get("content-type", "").startswith("multipart/"):
+            file = FormFile(request)
+            form = {"package": b64encode(await file.whole(_PACKAGE)).decode()}
+            form["name"] = add.name_of(file.name)
+        else:
+            form = await form_of(request)
+        seen = await self._poller.poll(visit)
+        node, body = form.get("node", seen.asked), add.packed(form)
+        review = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
+        page = Page("add-package.html", say("add.title"), seen, values={"form": form, "review": review})
         if form.get("do") != "add" or review["problem"]:
             return self._html(page, visit)
         try:
@@ -303,36 +296,27 @@ class Console:
 
     async def _support(self, request: Request) -> Response:
         """A file for somebody who helps from afar, with what `farmctl support` writes."""
-        try:
-            visit, _ = await self._submitted(request)
-            found = (await visit.get("/v1/support")).data
-        except FarmError as error:
-            return self._failed(error)
+        visit, _ = await self._submitted(request)
+        found = (await visit.get("/v1/support")).data
         headers = {**HEADERS, "Content-Disposition": f'attachment; filename="{found["name"]}"'}
         return Response(b64decode(found["file"]), media_type="application/gzip", headers=headers)
 
     async def _upgrade(self, request: Request) -> Response:
         """Install the package that the browser sends on all servers, one after the other."""
-        try:
-            visit = await self._giver(request)
-            digest, offset = hashlib.sha256(), 0
-            async for piece in FormFile(request).pieces(_PIECE):
-                data = b64encode(piece).decode()
-                await visit.command("POST", "/v1/upgrade/package", {"offset": offset, "data": data})
-                digest.update(piece)
-                offset += len(piece)
-            await visit.command("POST", "/v1/upgrade", {"sha256": digest.hexdigest(), "everywhere": True})
-        except FarmError as error:
-            return self._failed(error)
+        visit = await self._giver(request)
+        digest, offset = hashlib.sha256(), 0
+        async for piece in FormFile(request).pieces(_PIECE):
+            data = b64encode(piece).decode()
+            await visit.command("POST", "/v1/upgrade/package", {"offset": offset, "data": data})
+            digest.update(piece)
+            offset += len(piece)
+        await visit.command("POST", "/v1/upgrade", {"sha256": digest.hexdigest(), "everywhere": True})
         return RedirectResponse("/upgrade", 303)
 
     async def _set_user(self, request: Request) -> Response:
-        try:
-            visit, form = await self._submitted(request)
-            page = await self._make(visit, "/users", request.query_params)
-        except FarmError as error:
-            return self._failed(error)
-        name, values = form.get("name", "").strip(), page.values or {}
+        visit, form = await self._submitted(request)
+        page = await self._make(visit, "/users", request.query_params)
+        name, values = form.get("name", "").strip(), page.values
         body: dict[str, Any] = {key: form[key] for key in ("role", "password") if form.get(key)}
         if "token" in form:
             body["token"] = True
@@ -346,12 +330,9 @@ class Console:
 
     async def _configure(self, request: Request) -> Response:
         """Check what was typed, try it for a while, keep it, or put it back."""
-        try:
-            visit, form = await self._submitted(request)
-            module = request.query_params.get("module", "")
-            page = await self._make(visit, "/configuration", {"module": module})
-        except FarmError as error:
-            return self._failed(error)
+        visit, form = await self._submitted(request)
+        module = request.query_params.get("module", "")
+        page = await self._make(visit, "/configuration", {"module": module})
         # Browsers send lines as mail does.
         text = form.get("text", "").replace("\r\n", "\n")
         shown: dict[str, Any] = {"text": text} if text else {}
@@ -360,7 +341,7 @@ class Console:
         try:
             what = form.get("do", "check")
             if what in ("confirm", "back"):
-                before = max(0, (page.values or {})["current"]["number"] - 1)
+                before = max(0, page.values["current"]["number"] - 1)
                 body = {"confirm": True} if what == "confirm" else {"revision": before}
                 await visit.command("POST", "/v1/configuration", base | body)
                 return RedirectResponse("/configuration", 303)
@@ -372,7 +353,7 @@ class Console:
                 return RedirectResponse("/configuration", 303)
             return self._html(page, visit, **shown, **_checked(said))
         except FarmError as error:
-            now = (page.values or {})["current"]["number"]
+            now = page.values["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
             return self._html(
                 page, visit, 409, **shown, failure=error, theirs=theirs, mistakes=mistakes(error, text, module)
@@ -440,7 +421,7 @@ class Console:
 
 def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
     """The editor's values for what farmd has `said` of a change."""
-    diff = said.get("diff", said["difference"])  # Before 0.5.0 the warnings were only a part of `difference`.
+    diff = said.get("diff", said["difference"])  # In release 80bd2e1d the warnings are a part of `difference`.
     return {"said": said["text"], "difference": diff.splitlines(), "prices": said.get("warnings", [])}
 
 

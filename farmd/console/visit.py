@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from urllib.parse import parse_qsl
 
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import HTMLResponse, Response
 
 from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
@@ -113,6 +113,11 @@ async def visit_of(farmd: AsksFarmd, request: Request) -> Visit | None:
     except NotPermitted:
         return None
     return Visit(farmd, session, who["session"], who["name"], AccessRole(who["role"]))
+
+
+def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLResponse:
+    """Return a page with the console's security headers."""
+    return HTMLResponse(html, status, {"Content-Security-Policy": rules, **HEADERS})
 
 
 def remember(response: Response, session: str) -> None:

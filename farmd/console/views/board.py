@@ -12,12 +12,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from urllib.parse import quote
 
-from farmd.console.seen import GONE, Seen, share
+from farmd.console.seen import Seen, share
 from farmd.console.texts import count, moment, say
 from farmd.console.views.copies import CopyPair, mirrors, pair
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
-from farmd.model.nodes import MemberState
+from farmd.model.nodes import SILENT, MemberState
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +97,11 @@ def _ports(rules: Sequence[RuleData]) -> str:
     return say("overview.ports", ports=", ".join(dict.fromkeys(ports)))
 
 
-def slabs(seen: Seen, service: Service) -> list[Slab]:
-    """A slab for each serving member, in their order."""
-    cells = [_slab(seen, service, member) for member in seen.nodes]
+def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
+    """A slab for each serving member, by name and in their order."""
+    cells = {member["name"]: _slab(seen, service, member) for member in seen.nodes}
     if service.name in seen.health.named(ServiceState.DOWN):
-        return [Slab("waits", say("state.fails")) if one.state == "serves" else one for one in cells]
+        cells |= {name: Slab("waits", say("state.fails")) for name, one in cells.items() if one.state == "serves"}
     return cells
 
 
@@ -109,7 +109,7 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
     copies = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
     if copies is not None and member["name"] not in (*copies.servers, *copies.reports):
         return Slab("")
-    if member["state"] in GONE:
+    if member["state"] in SILENT:
         if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
             return Slab("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
@@ -171,14 +171,9 @@ def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
         return Slab("ready", say("state.ready"), "" if copies is None else copies.second_has)
     if state == "PRIM":
         return Slab("serves", say("state.serves"), say("state.primary"))
-    if state == "ALONE":
-        is_mirror = module["mode"] == "mirror"
-        return (
-            Slab("serves", say("state.alone"), say("state.only_copy"))
-            if is_mirror
-            else Slab("serves", say("state.runs"))
-        )
-    return None
+    if state == "ALONE" and module["mode"] == "mirror":
+        return Slab("serves", say("state.alone"), say("state.only_copy"))
+    return Slab("serves", say("state.runs")) if state == "ALONE" else None
 
 
 def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from farmd.base.phrases import with_node_name
-from farmd.console.seen import GONE, Seen
+from farmd.console.seen import Seen
 from farmd.console.texts import say, some
 from farmd.model.answers import MirrorData
+from farmd.model.nodes import SILENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +137,7 @@ def pair(seen: Seen, name: str) -> CopyPair | None:
         peers = (str(copy.get("peer", {}).get("address", "")) for copy in reports.values())
         places = {peer.rpartition(":")[0].strip("[]") for peer in peers}
         servers = [one["name"] for one in seen.nodes if one["name"] in reports or one.get("address") in places]
-    away = (one["name"] for one in seen.nodes if one["state"] in GONE and one["name"] in servers)
+    away = (one["name"] for one in seen.nodes if one["state"] in SILENT and one["name"] in servers)
     return CopyPair(name, reports, tuple(servers), tuple(away)) if servers else None
 
 

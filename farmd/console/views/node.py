@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from farmd.console.seen import GONE, Seen
+from farmd.console.seen import Seen
 from farmd.console.texts import count, moment, say, some
-from farmd.console.views.board import Slab, Statement, services, slabs, state_of
+from farmd.console.views.board import Statement, services, slabs, state_of
 from farmd.console.views.copies import pairs
 from farmd.console.views.overview import (
     after_a_loss,
@@ -21,14 +21,14 @@ from farmd.console.views.overview import (
 )
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData
-from farmd.model.nodes import MemberState, Role
+from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.sync import FIT_STATES
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
     """Does it serve, what if it fails, what to do next."""
     name, words = member["name"], state_of(member, seen.at)
-    if member["state"] in GONE:
+    if member["state"] in SILENT:
         gone = say("nodepage.gone_detail", at=moment(member["since"], seen.at))
         return [
             Statement("down", "bad", say("nodepage.gone", node=name), gone),
@@ -52,7 +52,7 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
 
 def role(seen: Seen, member: MemberData) -> str:
     """What it does for the cluster now."""
-    if member["state"] in GONE:
+    if member["state"] in SILENT:
         return say("nodepage.role_away")
     if member["role"] == Role.WITNESS:
         return say("nodepage.role_witness")
@@ -121,23 +121,19 @@ def _next(seen: Seen, member: MemberData) -> Statement:
 
 def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
     """What the server does for each service."""
-    place = next((index for index, one in enumerate(seen.nodes) if one["name"] == member["name"]), None)
-    if place is None:
-        return []
-    found: list[dict[str, Any]] = []
-    for service in services(seen):
-        slab: Slab = slabs(seen, service)[place]
-        if slab.word:
-            fate = fate_text(seen.health.of(service.name), member["name"])
-            found.append({"service": service, "slab": slab, "fails": fate})
-    return found
+    name = member["name"]
+    return [
+        {"service": service, "slab": slab, "fails": fate_text(seen.health.of(service.name), name)}
+        for service in services(seen)
+        if (slab := slabs(seen, service).get(name)) and slab.word
+    ]
 
 
 def contact(seen: Seen, member: MemberData) -> list[tuple[str, str, bool]]:
     """When it heard each other member last, by its own word if it answers; and whether that member is present."""
     said = seen.of(member["name"])
     others = [] if said is None else [one for one in said["members"] if one["name"] != member["name"]]
-    return [(one["name"], _ago(one["last_heard_seconds"]), one["state"] not in GONE) for one in others]
+    return [(one["name"], _ago(one["last_heard_seconds"]), one["state"] not in SILENT) for one in others]
 
 
 def _ago(seconds: float | None) -> str:

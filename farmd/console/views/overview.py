@@ -8,13 +8,13 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.phrases import with_node_name
-from farmd.console.seen import GONE, Seen
+from farmd.console.seen import LOST, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.copies import CopyPair, pairs
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
-from farmd.model.nodes import MemberState, Role
+from farmd.model.nodes import SILENT, MemberState, Role
 
 _CLICKS = {
     "resume": ("command.resume", "/order/resume?modules={module}&node={node}"),
@@ -73,8 +73,7 @@ def _who_serves(seen: Seen) -> Statement:
     if down := titles(seen, ServiceState.DOWN):
         says = say("overview.down", module=down[0]) if len(down) == 1 else say("overview.down_many", n=len(down))
         return Statement("down", "bad", says, say("overview.down_detail"))
-    lost = [member for member in seen.nodes if member["state"] in (*GONE, MemberState.UNFIT)]
-    lost = [member for member in lost if member["state"] != MemberState.LEFT]
+    lost = [member for member in seen.nodes if member["state"] in (*LOST, MemberState.UNFIT)]
     stopped = titles(seen, ServiceState.STOPPED)
     running = count("service", len(services(seen)) - len(stopped))
     detail = say("overview.running_detail", services=running, servers=count("server", len(seen.living)))
@@ -270,13 +269,13 @@ def board(seen: Seen) -> dict[str, object]:
     columns = [
         {
             "name": member["name"],
-            "down": member["state"] in GONE,
+            "down": member["state"] in SILENT,
             "note": state_of(member, seen.at),
             "href": node_href(member["name"]),
         }
         for member in seen.nodes
     ]
-    rows = [{"service": one, "slabs": slabs(seen, one)} for one in services(seen)]
+    rows = [{"service": one, "slabs": list(slabs(seen, one).values())} for one in services(seen)]
     return {"columns": columns, "rows": rows}
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from farmd.console.seen import GONE, Seen, share
+from farmd.console.seen import Seen, share
 from farmd.console.texts import ended, moment, say, some
 from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
@@ -17,6 +17,7 @@ from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
+from farmd.model.nodes import SILENT
 from farmd.model.storydata import StoryData
 
 _TAKEOVERS = 5
@@ -27,7 +28,7 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
     if (copies := pair(seen, service.name)) is not None and copies.is_new:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
-    cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
+    cells = slabs(seen, service)
     health = seen.health.of(service.name)
     return [_who(seen, health, cells), _data(seen, service), _next(seen, service, health)]
 
@@ -80,10 +81,9 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
     for node, problem in urgent(seen):
         if problem.get("module") == service.name:
             return to_repair(seen, node, problem, service.href)
-    cells = zip(seen.nodes, slabs(seen, service), strict=True)
-    lost = [one["name"] for one, cell in cells if cell.state == "gone"]
+    lost = [name for name, cell in slabs(seen, service).items() if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
-    if lost := lost or [one["name"] for one in seen.status["members"] if is_tight and one["state"] in GONE]:
+    if lost := lost or [one["name"] for one in seen.status["members"] if is_tight and one["state"] in SILENT]:
         detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
         if len(seen.living) == 1:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
@@ -114,7 +114,7 @@ def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
 
 def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
     """The two copies side by side, the one that serves first, and the link between them."""
-    cells = dict(zip((member["name"] for member in seen.nodes), slabs(seen, service), strict=True))
+    cells = slabs(seen, service)
     names = sorted({*copies.reports, *copies.away}, key=lambda name: (name != copies.primary, name))
     resync, other = copies.resync, next((name for name in names if name != copies.primary), "")
     if copies.in_sync:
@@ -153,13 +153,13 @@ def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]
             "name": member["name"],
             "slab": slab,
             "share": part["share"] if (part := share(member, service.name)) else None,
-            "connections": None if member["state"] in GONE else member["connections"],
+            "connections": None if member["state"] in SILENT else member["connections"],
             "checks": _checks(seen, service, member["name"]),
             "remarks": list(_remarks(seen, service, member["name"])),
             "commands": list(_commands(seen, service, member["name"], role)) if role.may(least) else [],
             "more": list(_switches(seen, service, member["name"])) if role.may(least) else [],
         }
-        for member, slab in zip(seen.nodes, slabs(seen, service), strict=True)
+        for member, slab in zip(seen.nodes, slabs(seen, service).values(), strict=True)
         if slab.word
     ]
 

@@ -92,7 +92,8 @@ def chart(
     def clock(age_s: float, form: str = "%H:%M") -> str:
         return (end - timedelta(seconds=age_s)).astimezone().strftime(form)
 
-    dated = sorted((((end - datetime.fromisoformat(one["at"])).total_seconds(), one) for one in stories), key=_age)
+    newest = sorted(stories, key=lambda one: one["at"], reverse=True)
+    dated = (((end - datetime.fromisoformat(one["at"])).total_seconds(), one) for one in newest)
     failovers = (
         ChartMark(x(max(age_s, 0)), clock(age_s), _what(one), storypage.href(one["id"]))
         for age_s, one in dated
@@ -113,10 +114,6 @@ def chart(
         tuple(failovers),
         ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
     )
-
-
-def _age(dated: tuple[float, StoryData]) -> float:
-    return dated[0]
 
 
 def _what(story: StoryData) -> str:
