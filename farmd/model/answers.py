@@ -129,7 +129,7 @@ class ProblemData(TypedDict):
     text: str
     next_step: str
     code: NotRequired[str]
-    """Stable, unlike the sentences: `farmctl help CODE` explains it. Nodes of the first release send none."""
+    """Stable, unlike the sentences: `farmctl help CODE` explains it. Nodes of release 80bd2e1d send none."""
     values: NotRequired[dict[str, Any]]  # What the sentences are made from.
     runbook: NotRequired[str]  # The page of the manual that helps.
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
@@ -333,7 +333,7 @@ class DirectoriesData(TypedDict):
     was_mirrored: NotRequired[bool]
     origin: NotRequired[int]
     is_used: NotRequired[bool]
-    """Only an earlier release reads the last two: see `farmd.host.datafolders.origin`."""
+    """farmd does not read the last two, but they are public keys: see `farmd.host.datafolders.origin`."""
 
 
 class DrillData(TypedDict):

@@ -115,6 +115,11 @@ class Draft:
         fields["known"] = tuple(sentences_in(known) if isinstance(known, str) else known)
         return cls(**fields)
 
+    def own(self, moments: Iterable[Moment]) -> list[Moment]:
+        """Return the events of its node and module since it began."""
+        subject = (self.nodes[0], self.module)
+        return [one for one in moments if (one.node, one.module) == subject and one.at_ms >= self.began_ms]
+
     @property
     def may_begin_earlier(self) -> bool:
         """Whether the story begins when a lost node was last heard, which is before any node noticed the loss."""

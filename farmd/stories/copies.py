@@ -47,8 +47,7 @@ def why_refused(refusal: Moment) -> str:
 
 def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     """A sentence if a person has made the draft's node primary and accepted a loss."""
-    for one in moments:
-        is_own = (one.node, one.module) == (draft.nodes[0], draft.module) and one.at_ms >= draft.began_ms
-        if is_own and (word := one.data.get("accept")) in ("stale", "inconsistent"):
+    for one in draft.own(moments):
+        if (word := one.data.get("accept")) in ("stale", "inconsistent"):
             return (f"A person forced its start with --accept {word}, so writes of the other server may be missing",)
     return ()

@@ -56,9 +56,7 @@ def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container
 def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     """A sentence if the module failed again in this story, after it had served again."""
     causes, serves = [], False
-    for one in moments:
-        if (one.node, one.module) != (draft.nodes[0], draft.module) or one.at_ms < draft.began_ms:
-            continue
+    for one in draft.own(moments):
         if one.kind == ModuleEventType.SHARE:
             if serves and not one.serves:
                 causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)

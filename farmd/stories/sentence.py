@@ -137,7 +137,7 @@ _FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.F
 
 def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     node = draft.nodes[0]
-    own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
+    own = draft.own(moments)
     kinds = {one.kind for one in own}
     subject = f"{draft.module} on {node}"
     if draft.ordered:
@@ -253,7 +253,7 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
 def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """A module that runs on one node at a time is on this one now."""
     node = draft.nodes[0]
-    own = [one for one in moments if (one.node, one.module) == (node, draft.module) and one.at_ms >= draft.began_ms]
+    own = draft.own(moments)
     served = next((one for one in own if one.kind == ModuleEventType.SHARE and one.serves), None)
     refusal = next((one for one in own if one.kind == ModuleEventType.REFUSED), None)
     if served is None and refusal is not None and (refused := why_refused(refusal)):
@@ -450,7 +450,7 @@ _CONFESSIONS = {
 def _host(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Nobody was lost, but this node was not as it should be."""
     node = draft.nodes[0]
-    own = [one for one in moments if one.node == node and not one.module and one.at_ms >= draft.began_ms]
+    own = draft.own(moments)
     kinds = [one.kind for one in own]
     if EventType.LEASE_LOST in kinds:
         command = next((one for one in own if one.kind == EventType.ENGINE_ORDERED), None)

@@ -55,7 +55,6 @@ _ANSWER_S = 90.0
 _REACH_S = 15.0
 """How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
-_DONE, _FAILED = ModuleEventType.DRILLED, ModuleEventType.DRILL_FAILED
 _TIMING_S = 210.0
 """Seconds after which this node stops asking."""
 _AGAIN_S = 0.02
@@ -106,7 +105,7 @@ class Drills(Controller):
         try:
             await (self._try if only_standby else self._drill)(module, first, second, by)
         except FarmError as error:
-            states = await self._states(module)
+            states = _states(await self._modules(module))
             now = _said(states)
             if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
                 now += f". To move it back, run `farmctl switchover {module}` on {second}"
@@ -166,7 +165,8 @@ class Drills(Controller):
     def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
         """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
         good = bool(pauses_ms)
-        self._emit(_DONE if good else _FAILED, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
+        kind = ModuleEventType.DRILLED if good else ModuleEventType.DRILL_FAILED
+        self._emit(kind, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
         self._file.try_write(self._last)  # The event has the result, even if the file lacks it.
 
@@ -205,7 +205,7 @@ class Drills(Controller):
 
     async def _standby_lacks(self, module: str, primary: str) -> str:
         """What the primary finds now that its standby lacks; "" if nothing."""
-        with suppress(FarmError):  # A primary of the previous release does not check that.
+        with suppress(FarmError):  # A primary of release 80bd2e1d does not check that.
             said = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
             return next((f"{one['text']}. {one['next_step']}" for one in said.data["problems"]), "")
         return ""
@@ -220,10 +220,6 @@ class Drills(Controller):
                 raise DRILL_NOT_SERVING.error(module=module, primary=found[_SERVES])
             return found[_SERVES], found[_FOLLOWS]
         raise DRILL_NO_STANDBY.error(module=module, states=_said(states))
-
-    async def _states(self, module: str) -> dict[str, tuple[str, str]]:
-        """The module's state and readiness on each node that has the module and answers."""
-        return _states(await self._modules(module))
 
     async def _modules(self, module: str) -> dict[str, ModuleData]:
         answers = await self._nodes.call_all("GET", module_path(module))

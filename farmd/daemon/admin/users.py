@@ -91,11 +91,8 @@ class Users(Controller):
             self._guard.accounts = accounts.parse(self._file.read_text())
         except FileNotFoundError:
             pass
-        except (
-            OSError,
-            ValueError,
-            BadRequest,
-        ) as error:  # The node still serves clients, and fetches the list from a peer.
+        except (OSError, ValueError, BadRequest) as error:
+            # The node still serves clients, and fetches the list from a peer.
             self._emit("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
 
     async def step(self) -> StepResult:

@@ -362,7 +362,7 @@ NODE_TABLE_APPLIED = NODE_TABLE_NOT_IN_FORCE.variant(
 UNDO_KEEPS_MEMBERS = warning(
     "undo-keeps-members", "The servers keep their new addresses and names, even if nobody confirms this change", ""
 )
-"""The previous release's farmctl looks for this text."""
+"""Release 80bd2e1d's farmctl looks for this text."""
 UNDO_DROPS_RELOADS = warning(
     "undo-drops-reloads",
     "If nobody confirms this change, farmd also undoes earlier edits that were reloaded, not applied",

@@ -215,7 +215,7 @@ TIEBREAKER_MOVING_ALONE = TIEBREAKER_MOVING.variant(
 )
 
 _SILENT_GATEWAY = "the gateway {gateway} does not answer on {interface}"
-"""Peers of the first release look for these words."""
+"""Peers of release 80bd2e1d look for these words."""
 GATEWAY_UNREACHABLE = warning(
     "gateway-unreachable",
     _SILENT_GATEWAY + ": if the other server fails, {me} stops serving, too",
