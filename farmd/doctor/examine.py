@@ -33,7 +33,7 @@ from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
 from farmd.findings.catalogue.tools import FLOOD_TEST_NOT_NEEDED
 from farmd.findings.finding import Severity, parts_of
-from farmd.findings.verdict import ServiceState
+from farmd.findings.verdict import RISK_WARNINGS, ServiceState
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places
@@ -104,9 +104,9 @@ def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]
             yield of_problem("firewall", problem)
         elif any(kind.matches(problem) for kind in STANDBY_LACKS):
             yield of_problem("module-data", problem)
-        elif is_error and problem.get("order") == "third-vote":
+        elif problem.get("order") == "third-vote":
             yield of_problem("third-vote", problem)
-        elif is_error and not has_failed:
+        elif (is_error and not has_failed) or any(kind.matches(problem) for kind in RISK_WARNINGS):
             yield of_problem("status", problem)
 
 

@@ -15,6 +15,7 @@ from farmd.daemon.runtime.events import EventLog
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.farm import silent_daemon
 from farmd.findings.catalogue.engine import HEARTBEAT_PORT_CLOSED
+from farmd.findings.catalogue.members import NO_TIEBREAKER
 from farmd.findings.catalogue.network import HOST_CANNOT_ANSWER
 from farmd.model.nodes import ENGINE
 from tests.unit.fake_farmd import farm_status
@@ -78,11 +79,19 @@ def test_nobody_is_told_to_start_a_farmd_that_only_lacks_its_engine() -> None:
 
 def test_an_error_that_only_farmd_sees_fails_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
     client = Mock()
-    findings = (HOST_CANNOT_ANSWER(cause="there is no route", remedy="Add one"), HEARTBEAT_PORT_CLOSED())
+    findings = (
+        HOST_CANNOT_ANSWER(cause="there is no route", remedy="Add one"),
+        HEARTBEAT_PORT_CLOSED(),
+        NO_TIEBREAKER(),
+    )
     client.status().data = farm_status() | {"problems": [one.as_problem() for one in findings]}
     client.other_statuses.return_value = {}
     monkeypatch.setattr(ask_farm, "Client", lambda *_: client)
 
     found = examine.of_cluster(ServerConfig("node1", Path("api.sock"), Path()), has_failed=False)
 
-    assert [(one.level, one.code) for one in found] == [("warn", "service-at-risk"), ("fail", "host-cannot-answer")]
+    assert [(one.level, one.code) for one in found] == [
+        ("warn", "service-at-risk"),
+        ("fail", "host-cannot-answer"),
+        ("warn", "no-tiebreaker"),
+    ]
