@@ -14,6 +14,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason, writing
 from farmd.base.files.durable import replace_file
+from farmd.base.places import CERTIFICATE, KEY
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.findings.catalogue.founding import (
@@ -36,9 +37,6 @@ from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, FARM_TOML,
 from farmd.revisions.folder import put
 
 FOLDER = Path("/etc/farmd")
-CERTIFICATE, KEY = "server.pem", "server.key"
-NAMED, NAMED_KEY = "console.pem", "console.key"
-"""The certificate and key that farm-web shows to callers that ask for a host name (`farmd.web.certificate`)."""
 _OF_ONE_CLUSTER = (
     "revisions",
     "configurations",
