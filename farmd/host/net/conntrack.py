@@ -15,6 +15,7 @@ from pathlib import Path
 
 from farmd.base.errors import reason
 from farmd.base.lack import may_be_gone
+from farmd.base.net import sysctl
 from farmd.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
 from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
 from farmd.model.rules import Address, ClientConnection
@@ -60,6 +61,8 @@ def all_passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
 
 
 def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[ClientConnection, bytes | None]]:
+    if sysctl.read("netfilter/nf_conntrack_count") == 0:
+        return []  # The kernel would walk its whole table all the same, which takes milliseconds.
     try:
         return list(_read({vip.packed for vip in vips}, states))
     except OSError as error:

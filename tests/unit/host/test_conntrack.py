@@ -88,3 +88,11 @@ def test_only_the_side_that_began_forgets_a_connection(crowded: tuple[Namespace,
     turned = ClientConnection(VIP, 80, connection.client, connection.client_port)
     assert host.run(conntrack.forget_if_begun_here, turned)
     assert not host.run(conntrack.passed_on, [VIP])
+
+
+def test_an_empty_table_is_not_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(conntrack, "dump", dump := Mock())
+    with Namespace() as host:
+        host.run(subprocess.run, ["nft", RULES], check=True)
+        assert host.run(conntrack.passed_on, [VIP]) == {}
+    dump.assert_not_called()
