@@ -114,15 +114,14 @@ def make_big(path: Path, megabytes: int) -> None:
             file.write(random.randbytes(1 << 20))
 
 
-def change_blocks(path: Path, chance: random.Random) -> None:
-    """One block of a hundred gets other bytes; the next second, so that rsync's quick check can see it."""
+def change_blocks(path: Path, chance: random.Random) -> int:
+    """Give one block of a hundred other bytes. Returns how many bytes these blocks have."""
     blocks = path.stat().st_size // BLOCK
     with path.open("r+b") as file:
         for block in chance.sample(range(blocks), blocks // 100):
             file.seek(block * BLOCK)
             file.write(chance.randbytes(BLOCK))
-    time.sleep(1.1)
-    path.touch()
+    return blocks // 100 * BLOCK
 
 
 def make_small(root: Path, files: int) -> None:
@@ -226,6 +225,8 @@ def run(folder: Path, arguments: argparse.Namespace) -> dict[str, Any]:
 
         def change() -> None:
             change_blocks(big.source / "big", chance)
+            time.sleep(1.1)  # Else rsync's quick check would miss it.
+            (big.source / "big").touch()
             warm(*(folder / "big" for folder in (big.source, big.ours, big.theirs)))
 
         figures["big file"] = duel(arguments.rounds, change, big.sync_over_link, big.rsync_over_link)

@@ -15,7 +15,6 @@ that the primary's data path or this process, which is the target, ever had.
 from __future__ import annotations
 
 import argparse
-import ctypes
 import os
 import random
 import socket
@@ -23,46 +22,29 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from bench.files.checksum import change_blocks, make_big
 from bench.files.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
 from bench.report import publish, table
+from farmd.lab.netns import in_namespace
 from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.logpair import LogPair
 
-BLOCK = 65_536
 PER_FOLDER = 100
 CHANGED = 200
-_NEWNET = 0x40000000
-
-
-def socket_in(namespace: str) -> socket.socket:
-    """A TCP socket that lives in a network namespace, whoever uses it."""
-    made: list[socket.socket] = []
-
-    def make() -> None:
-        with open(f"/run/netns/{namespace}") as entry:
-            if ctypes.CDLL(None, use_errno=True).setns(entry.fileno(), _NEWNET):
-                raise OSError(ctypes.get_errno(), namespace)
-        made.append(socket.socket())
-
-    thread = threading.Thread(target=make)
-    thread.start()
-    thread.join()
-    return made[0]
 
 
 def connect_over_link() -> tuple[socket.socket, socket.socket]:
     """A connection from the source's namespace to the target's."""
-    with socket_in(TARGET) as server:
+    with in_namespace(TARGET, socket.socket) as server:
         server.bind((TARGET_IP, 0))
         server.listen(1)
-        client = socket_in(SOURCE)
+        client = in_namespace(SOURCE, socket.socket)
         client.connect(server.getsockname())
         accepted, _ = server.accept()
     for end in (client, accepted):
@@ -88,17 +70,6 @@ def change_files(root: Path, count: int, chance: random.Random, *, fsync: bool) 
             os.fsync(fd)
         os.close(fd)
     return CHANGED * 2000
-
-
-def change_blocks(path: Path, chance: random.Random) -> int:
-    """Other bytes in one block of a hundred; how many bytes these blocks are."""
-    blocks = path.stat().st_size // BLOCK
-    some = chance.sample(range(blocks), blocks // 100)
-    with path.open("r+b") as file:
-        for block in some:
-            file.seek(block * BLOCK)
-            file.write(chance.randbytes(BLOCK))
-    return len(some) * BLOCK
 
 
 def pull(theirs: Path) -> float:
@@ -181,13 +152,7 @@ def run(folder: Path, arguments: argparse.Namespace) -> list[dict[str, Any]]:
 
                 cases.append({"case": name, "gbit": 10} | duel(pair, theirs, arguments.rounds, change))
     for gbit in (10, 1) if arguments.big_mb else ():
-
-        def big(root: Path) -> None:
-            with (root / "big").open("wb") as file:
-                for _ in range(arguments.big_mb):
-                    file.write(random.randbytes(1 << 20))
-
-        with prepared(folder, gbit, big) as (pair, theirs):
+        with prepared(folder, gbit, lambda root: make_big(root / "big", arguments.big_mb)) as (pair, theirs):
             name = f"1 % of {arguments.big_mb} MiB"
             found = duel(pair, theirs, arguments.rounds, lambda path=pair.mount / "big": change_blocks(path, chance))  # type: ignore[misc]
             cases.append({"case": name, "gbit": gbit} | found)

@@ -35,9 +35,8 @@ def _both_say(nodes: TwoNodes, words: str) -> None:
 
 def test_no_order_gives_up_the_primary_while_the_witness_is_dead() -> None:
     with TwoNodes("mad", arbiter="witness:10.93.0.1:7900") as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.kill_witness()
         assert "10.93.0.1:7900" in one.refused("swap")
         assert "would step down" in two.refused("stop")
@@ -219,8 +218,7 @@ def _ask_from_now(node: MirrorNode, arbiter: str) -> None:
 @rotates
 def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
     with TwoNodes("mar") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         before = one.wait_in_sync()
         for node in (two, one):
             _ask_from_now(node, "operator")
@@ -238,9 +236,8 @@ def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
 def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy(restarts: bool) -> None:
     witness = "witness:10.93.0.1:7900"
     with TwoNodes("maw", arbiter=witness) as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")
         nodes.cut()
         for node in (two, one):
@@ -260,8 +257,7 @@ def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_sta
 @rotates
 def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() -> None:
     with TwoNodes("mag") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "file").write_text("kept")
         assert "is primary already: in sync" in one.ctl("promote")["text"]
         one.ctl("demote")
@@ -277,9 +273,8 @@ def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() 
 @rotates
 def test_a_forced_promotion_behind_a_cut_cable_does_not_end_the_primary_later() -> None:
     with TwoNodes("mac", arbiter="witness:10.93.0.1:7900") as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.cut()
         two.wait("cut off", lambda status: not status["peer"]["connected"])
         assert "Nothing was changed" in two.refused("promote", "--accept", "stale")
@@ -312,8 +307,7 @@ def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
 @rotates
 def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without_a_word() -> None:
     with TwoNodes("mao") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")
         nodes.cut()
         one.wait("cut off", lambda status: not status["peer"]["connected"])
@@ -326,9 +320,8 @@ def test_a_replaced_primary_that_changes_to_the_operator_is_not_promoted_without
 @rotates
 def test_a_primary_whose_claim_waits_for_a_dead_witness_changes_its_arbiter(arbiter: str) -> None:
     with TwoNodes("map", arbiter="witness:10.93.0.1:7900", hold_s=90) as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.kill_witness()
         two.kill()
         two.start()

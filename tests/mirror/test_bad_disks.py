@@ -40,8 +40,7 @@ def _keep_busy(node: MirrorNode) -> None:
 def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_way_back() -> None:
     """Such a file system does not even tell the size of an open file."""
     with TwoNodes("exs", second="ext4", disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with scoped(os.open(one.wal / "log", os.O_RDWR | os.O_CREAT | os.O_DSYNC)) as fd:
             for _ in range(50):  # The data path keeps a file open that is used often.
                 os.pwrite(fd, b"a" * 4096, 0)
@@ -64,8 +63,7 @@ def test_a_primary_whose_xfs_shuts_down_before_a_write_hands_over_and_names_its_
 @rotates
 def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
     with TwoNodes("exi", second="ext4", disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         run("xfs_io", "-x", "-c", "shutdown", one.second)
         two.wait("primary", lambda status: status["role"] == "primary", 20)  # Before a checkpoint would notice it.
         trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"])["trouble"]
@@ -78,8 +76,7 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
 @rotates
 def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> None:
     with TwoNodes("exp", second="ext4", disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")
         one.wait("free to choose", lambda status: "promote either node" in status["why"])
         run("xfs_io", "-x", "-c", "shutdown", two.second)
@@ -94,8 +91,7 @@ def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> No
 @rotates
 def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) -> None:
     with TwoNodes("exo", second="ext4", disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=one.wal) as program:
@@ -111,8 +107,7 @@ def test_a_lone_primary_whose_xfs_has_shut_down_obeys_without_force(order: str) 
 @rotates
 def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_node_runs_on() -> None:
     with TwoNodes("exr", disks=DISKS, second="ext4", disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
         for name, data in files.items():
             write(one.wal / name, data)
@@ -178,8 +173,7 @@ def _stop_behind_mkdir(pid: int) -> None:
 def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() -> None:
     """The directory is made, and the data path cannot look at it any more."""
     with TwoNodes("exc", second="ext4", disk=Xfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.wal / "before", b"good")
         new, data_path = one.wal / "new", one.data_path_pid()
 
@@ -202,8 +196,7 @@ def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() ->
 def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() -> None:
     """`umount -A -l DEVICE` does that. No resync can reach this copy then."""
     with TwoNodes("eum") as nodes:
-        two = nodes.two
-        begin(nodes)
+        _, two = begin(nodes)
         run("umount", "-l", two.backing)
         two.wait("naming the way out", lambda status: "`farmctl mirror stop m`" in status["trouble"])
         two.ctl("stop")
@@ -216,8 +209,7 @@ def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() 
 def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> None:
     """The kernel reads a block before it writes a part of it, as at the end of a file."""
     with TwoNodes("ebt", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         data = os.urandom(size)
         write(one.data / "table", data)
         rot(two, "table", data[at : at + 64])
@@ -236,8 +228,7 @@ def test_a_resync_writes_a_bad_block_of_the_target_anew(size: int, at: int) -> N
 def test_a_resync_mends_a_bad_last_block_of_the_target_whatever_becomes_of_it(change: str) -> None:
     """The kernel also reads that block to cut a file off in it, or to make the file longer."""
     with TwoNodes("ebz", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         data = os.urandom(70_000)
         write(one.data / "table", data)
         rot(two, "table", data[69_900:69_964])
@@ -288,8 +279,7 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
 def test_a_target_names_the_error_of_its_disk() -> None:
     """An ext4 that has shut down still answers `stat`, and is not mounted read-only."""
     with TwoNodes("exn", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.wal / "before", b"good")
         run("xfs_io", "-x", "-c", "shutdown", two.second)
         write(one.wal / "after", b"alone")
@@ -305,8 +295,7 @@ def test_a_read_only_target_does_not_cut_the_pause_between_resyncs_short() -> No
         return any((later - earlier).total_seconds() >= 8 for earlier, later in pairwise(tries))
 
     with TwoNodes("exq", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         run("mount", "-o", "remount,ro", two.second)
         write(one.wal / "after", b"alone")
         one.wait("pausing for longer than `peer_timeout_s`", has_paused)

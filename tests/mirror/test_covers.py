@@ -126,8 +126,7 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
 @rotates
 def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> None:
     with TwoNodes("mct", second="tmpfs") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         one.ctl("stop")
         one.uncover()
         settings = one.state / "m" / FILE
@@ -148,8 +147,7 @@ def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> No
 @rotates
 def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) -> None:
     with TwoNodes("mcf") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         one.ctl("stop")
         one.uncover()
         place, settings = one.places["data"], one.state / "m" / FILE
@@ -176,8 +174,7 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
     """Only the boot of a server whose mirror was running needs no comparison."""
     plan = "log" if how == "running" else "compare"
     with TwoNodes("mcb") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         equal(nodes)
         two.ctl("stop")
         unmount(two.places["data"])
@@ -205,8 +202,7 @@ def _boot(node: MirrorNode) -> None:
 @rotates
 def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
     with TwoNodes("mco") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "table").write_text("commit")
         one.ctl("stop")
         _boot(one)
@@ -220,8 +216,7 @@ def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
 @rotates
 def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked(reboots: bool) -> None:
     with TwoNodes("mcw") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("stop")
         _below(one.places["data"], "printf commit >table").wait()
         if reboots:
@@ -316,8 +311,7 @@ def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path
 @rotates
 def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> None:
     with TwoNodes("mcu", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for place in one.places.values():
             with one.paused():
                 subprocess.run(["umount", str(place)], check=True)
@@ -371,8 +365,7 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
 ) -> None:
     """If it served on, programs would read from the kernel's cache what neither disk has any more."""
     with TwoNodes("mcq") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         (place / "table").write_text("rows")
         assert (place / "table").read_text() == "rows"
@@ -405,8 +398,7 @@ covers.refuse_if_inside = lambda *places: None
 @rotates
 def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path: Path) -> None:
     with mutated(tmp_path, _MOUNTS_SLOWLY), TwoNodes("mci", "--image", "64M") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         with (place / "table").open("w"):
             with one.paused():
@@ -432,8 +424,7 @@ covers.refuse_if_inside = lambda *places: (time.sleep(3), look(*places))
 def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Path) -> None:
     """Nobody counts its copy as equal or promotes it meanwhile."""
     with mutated(tmp_path, _LOOKS_SLOWLY), TwoNodes("mcw") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         place = two.places["data"]
         # "It is not mounted?"
         mount = f"mount --bind {two.backing} {{}}"
@@ -467,8 +458,7 @@ def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Pat
 @rotates
 def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out(instead: str) -> None:
     with TwoNodes("mcm", second="tmpfs", below="pg") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         old, new = two.places["wal"].parent, two.second / "renamed"
         made = {"nothing": "true", "a link": f"ln -s {new} {old}", "an empty folder": f"mkdir -p {old}/wal"}[instead]
         with two.paused():
@@ -491,8 +481,7 @@ def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out
 @rotates
 def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again() -> None:
     with TwoNodes("mcn", second="tmpfs", below="pg") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         old, new = one.places["wal"].parent, one.second / "renamed"
         old.rename(new)
         try:
@@ -510,8 +499,7 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
 @rotates
 def test_an_empty_directory_at_the_old_path_of_a_primarys_is_left_alone() -> None:
     with TwoNodes("mce", second="tmpfs", below="pg") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["wal"]
         (place / "table").write_text("rows")
         old, new = place.parent, one.second / "renamed"
@@ -548,8 +536,7 @@ def _other_disk(over: Path) -> Iterator[None]:
 def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: str) -> None:
     """An administrator moves the database to a larger disk, and mounts that at the directory or above it."""
     with TwoNodes("mch", second="tmpfs", below="pg") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for node in (two, one):
             place = node.places["wal"]
             over = (place / above).resolve()
@@ -595,8 +582,7 @@ def test_a_new_disk_over_the_cover_of_a_lost_one_does_not_hinder_the_removal(tmp
 @rotates
 def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
     with TwoNodes("mci", "--image", "64M") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         with (place / "table").open("w") as file:
             file.write("rows")
@@ -614,8 +600,7 @@ def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
 @rotates
 def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(order: str) -> None:
     with TwoNodes("mcl", second="tmpfs", below="pg") as nodes:
-        two = nodes.two
-        begin(nodes)
+        _, two = begin(nodes)
         two.ctl("stop")
         two.uncover()
         disk, aside = two.places["wal"].parent, two.second / "disk"
@@ -633,8 +618,7 @@ def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(
 @rotates
 def test_a_program_in_a_mount_that_was_detached_is_named(options: tuple[str, ...]) -> None:
     with TwoNodes("mcz", *options) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         with (place / "table").open("w") as file:
             subprocess.run(["umount", "-l", str(place)], check=True)
@@ -736,8 +720,7 @@ def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Pa
 @rotates
 def test_a_mirror_whose_settings_were_moved_away_is_covered() -> None:
     with TwoNodes("mcm") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         one.ctl("stop")
         one.uncover()
         aside = (one.state / "m" / FILE).rename(nodes.base / "aside")

@@ -15,22 +15,17 @@ import pytest
 
 from farmd.base.files.durable import sync_folder
 from farmd.mirror.datapath.kernel_mounts import is_ours
-from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, fail_over, mutated
 from tests.mirror.support.operations import Actor, Planner, name_fd, prepare
 from tests.mirror.support.pair import stop
 from tests.mirror.support.trees import differences
+from tests.mirror.support.writing import until
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(4, group="variants")
 
 MB = 1 << 20
 OPERATIONS = int(os.environ.get("FARMD_MIRROR_OPERATIONS", "1500"))
-
-
-def _fail_over(nodes: TwoNodes) -> None:
-    nodes.one.kill()
-    nodes.two.wait("alone", lambda status: not status["peer"]["connected"])
-    nodes.two.ctl("promote")
 
 
 def _mounted(node: MirrorNode) -> list[bool]:
@@ -56,7 +51,7 @@ def test_a_whole_life(second: str) -> None:
             assert (there / "second-name").read_text() == "live"
         equal(nodes)
 
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         for folder in two.directories:
             with (folder / "before").open("r+b") as file:
                 file.seek(3 * MB)
@@ -85,8 +80,7 @@ def test_a_whole_life(second: str) -> None:
 @rotates
 def test_the_directories_are_two_file_systems_to_programs() -> None:
     with TwoNodes("mdf", second="ext4", disks={1: "64M", 2: "64M"}) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "file").write_bytes(os.urandom(MB))
         for call in (os.rename, os.link):
             with pytest.raises(OSError, match="Invalid cross-device link") as caught:
@@ -131,8 +125,7 @@ def test_what_differs_is_told_by_its_whole_path_and_repaired() -> None:
 def test_exclusions_count_in_their_directory() -> None:
     patterns = ("--exclude", "*.tmp", "--exclude", "wal:/cache", "--exclude", "data:*.log")
     with TwoNodes("mde", *patterns, second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         names = ("x.tmp", "x.log", "cache", "sub/y.tmp", "sub/y.log", "sub/cache")
         for folder in one.directories:
             (folder / "sub").mkdir()
@@ -145,7 +138,7 @@ def test_exclusions_count_in_their_directory() -> None:
         with pytest.raises(OSError, match="cross-device"):
             (one.wal / "x.log").rename(one.wal / "z.tmp")
 
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         (two.wal / "alone.log").write_text("alone")
         (two.wal / "own.tmp").write_text("of node 2")
         one.ctl("start")
@@ -162,8 +155,7 @@ def test_exclusions_count_in_their_directory() -> None:
 @rotates
 def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
     with TwoNodes("mdp", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         place = one.places["wal"]
         away = place.with_name("away")
         two.wait_in_sync()
@@ -186,8 +178,7 @@ def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
 @rotates
 def test_a_directory_in_use_keeps_all_of_them() -> None:
     with TwoNodes("mdu", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with (one.wal / "open").open("w") as file:
             assert str(one.wal) in one.refused("demote")
             assert _mounted(one) == [True, True]
@@ -216,8 +207,7 @@ def _never_some_for_long(node: MirrorNode, pid: int) -> None:
 @rotates
 def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> None:
     with TwoNodes("mdk", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         pids = one.pids()
         data_path = one.status()["data_path_pid"]
         # Through descriptors: by path, a probe would land below a mount that goes this very moment.
@@ -237,12 +227,12 @@ def test_no_kill_leaves_some_directories_writable_and_others_not(who: str) -> No
         if who == "both":  # nobody is left who could: dead mounts keep programs away
             assert _mounted(one) == [True, True]
         else:
-            _wait_for(lambda: len(set(_mounted(one))) == 1)
+            until("all or none are mounted", lambda: len(set(_mounted(one))) == 1)
         if who == "data path":
             one.wait("not primary", lambda status: status["role"] != "primary")
-            _wait_for(lambda: _mounted(one) == [False, False])
+            until("none is mounted", lambda: _mounted(one) == [False, False])
         else:
-            _wait_for(lambda: who == "both" or not one.pids() or len(one.pids()) == 0)
+            until("the agent has ended", lambda: who == "both" or not one.pids())
             one.ctl("start")
             assert _mounted(one) == [False, False]
         if two.status()["role"] != "primary":
@@ -273,15 +263,14 @@ kernel_mounts.bind = last
 def test_both_processes_die_between_two_mounts(tmp_path: Path) -> None:
     """The directory that was mounted is dead, so nobody writes into one of them; the next start puts it right."""
     with TwoNodes("mdm", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")
         one.ctl("stop")
         with mutated(tmp_path, DIES_BETWEEN_TWO_MOUNTS):
             one.start()
             with pytest.raises(Failed):
                 one.ctl("promote")
-        _wait_for(lambda: not one.pids())
+        until("the agent has ended", lambda: not one.pids())
         assert _mounted(one) == [True, False]
         with pytest.raises(OSError, match="connected"):
             (one.data / "probe").touch()
@@ -308,13 +297,6 @@ def _writable(directory: int) -> bool:
     return True
 
 
-def _wait_for(is_so: object) -> None:
-    end = time.monotonic() + DEADLINE_S
-    while not is_so():  # type: ignore[operator]
-        assert time.monotonic() < end
-        time.sleep(0.05)
-
-
 # ---- random operations ----
 
 
@@ -331,8 +313,7 @@ def _act(planners: list[Planner], actors: list[Actor], count: int, plain: list[A
 @rotates
 def test_random_operations_in_both_at_once(seed: int) -> None:
     with TwoNodes("mdr", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         plain_roots = [one.home / "plain", one.second / "plain"]
         for folder in (*one.directories, *plain_roots):
             folder.mkdir(exist_ok=True)
@@ -346,7 +327,7 @@ def test_random_operations_in_both_at_once(seed: int) -> None:
                 actor.close()
         equal(nodes)
 
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         actors = [Actor(path) for path in two.directories]
         try:
             _act(planners, actors, OPERATIONS)

@@ -97,8 +97,7 @@ def kill_receiver(node: MirrorNode) -> None:
 @rotates
 def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str) -> None:
     with TwoNodes("eif", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         lose_a_write(one.data / "table", two)
@@ -121,8 +120,7 @@ def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str)
 @rotates
 def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None:
     with TwoNodes("eig", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         lose_a_write(one.data / "table", two)
@@ -134,8 +132,7 @@ def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None
 @rotates
 def test_a_primary_that_lost_a_write_while_it_was_alone_names_the_way_out() -> None:
     with TwoNodes("eia", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.wait_for_empty_log()
         write(one.data / "table", b"o" * len(TABLE))
         two.ctl("stop")
@@ -175,8 +172,7 @@ def test_verify_sees_what_the_disk_has() -> None:
 
 def test_a_primary_whose_disk_fails_a_write_hands_over() -> None:
     with TwoNodes("eip", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "before", b"good" * 100_000)
         with sick(one), pytest.raises(OSError, match="error"):
             write(one.data / "table", TABLE)
@@ -192,8 +188,7 @@ def test_a_primary_whose_disk_fails_a_write_hands_over() -> None:
 def test_a_primary_whose_file_system_became_read_only_hands_over() -> None:
     """As ext4 does after an error. Names are refused then, and programs that never sync would get errors for ever."""
     with TwoNodes("epr", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,ro", one.second], check=True)
         with pytest.raises(OSError, match="Read-only"):
             (one.wal / "new").mkdir()
@@ -204,8 +199,7 @@ def test_a_primary_whose_file_system_became_read_only_hands_over() -> None:
 @rotates
 def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
     with TwoNodes("eb2", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for node in nodes.nodes:
             subprocess.run(["mount", "-o", "remount,ro", node.second], check=True)
         one.wait("told of the peer", lambda status: "cannot take over" in status["trouble"])
@@ -226,8 +220,7 @@ def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
 def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> None:
     """Nothing of that was synced before, and Linux tells of the error only once."""
     with TwoNodes("eid", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.wait_for_empty_log()  # That checkpoint must not sync the table.
         (one.data / "table").write_bytes(TABLE)
         with sick(two):
@@ -240,8 +233,7 @@ def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> Non
 def test_a_primary_whose_disk_dies_hands_over() -> None:
     """With all that the node keeps on it."""
     with TwoNodes("ehd", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "before", b"good" * 100_000)
         assert isinstance(one.disk, VolatileDisk)
         one.disk.die()
@@ -255,8 +247,7 @@ def test_a_primary_whose_disk_dies_hands_over() -> None:
 @rotates
 def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> None:
     with TwoNodes("eiw", disks=DISKS, disk=VolatileDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "before", b"good" * 100_000)
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
@@ -272,8 +263,7 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
 
 def fail_a_write_alone(nodes: TwoNodes) -> None:
     """Node 1 is primary without its peer, and its disk fails a write."""
-    one, two = nodes.nodes
-    begin(nodes)
+    one, two = begin(nodes)
     two.ctl("stop")
     one.wait("alone", lambda status: status["gate"] == "alone")
     with sick(one), pytest.raises(OSError, match="error"):
@@ -323,8 +313,7 @@ def follow(node: MirrorNode, advice: str) -> None:
 @rotates
 def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
     with TwoNodes("ers", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
         write(one.wal / "file", b"x")
         assert "room" not in one.wait("told of it", lambda status: "the resync failed" in status["trouble"])["trouble"]
@@ -342,8 +331,7 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
 def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_out() -> None:
     """The agent's own mount of the copy inherits "read-only" when the agent starts."""
     with TwoNodes("erm", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,bind,ro", two.second], check=True)
         two.ctl("stop")
         two.ctl("start")
@@ -392,8 +380,7 @@ def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() ->
 @rotates
 def test_no_swap_or_promotion_goes_to_a_secondary_whose_file_system_is_read_only() -> None:
     with TwoNodes("erw", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)
         assert "takes no changes" in " ".join(one.refused("swap").split())
         assert one.status()["role"] == "primary"
@@ -424,8 +411,7 @@ def test_a_read_only_state_folder_is_named_with_a_next_step() -> None:
 @rotates
 def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> None:
     with TwoNodes("ere", second="ext4") as nodes:
-        two = nodes.two
-        begin(nodes)
+        _, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,errors=remount-ro", two.second], check=True)
         device = Path(top(two.second).source).name
         Path(f"/sys/fs/ext4/{device}/trigger_fs_error").write_text("a test")
@@ -435,8 +421,7 @@ def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> Non
 @rotates
 def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:
     with TwoNodes("ero", second="tmpfs") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.kill()
         two.wait("alone", lambda status: not status["peer"]["connected"])
         subprocess.run(["mount", "-o", "remount,ro", two.second], check=True)

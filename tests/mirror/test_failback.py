@@ -84,9 +84,7 @@ def poke(path: Path, offset: int, data: bytes) -> None:
 
 def test_only_what_changed_travels(pair: LogPair) -> None:
     made = files(pair.mount, 300)
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     for path in made[::10]:
         poke(path, 100, b"changed")
     came = pair.fail_back()
@@ -98,9 +96,7 @@ def test_only_what_changed_travels(pair: LogPair) -> None:
 def test_of_a_large_file_only_its_blocks_travel(pair: LogPair) -> None:
     large = pair.mount / "large"
     large.write_bytes(os.urandom(40 << 20))
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     for block in (0, 7, 300, 639):
         poke(large, block * 65_536 + 5, b"changed")
     came = pair.fail_back()
@@ -115,9 +111,7 @@ def test_a_file_that_was_emptied(pair: LogPair, crash: bool) -> None:
     for path in made:
         path.write_bytes(os.urandom(3 << 20 if path.name == "large" else 9000))
     os.link(made[2], pair.mount / "other name")
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     for path in made:
         os.truncate(path, 0)
     if crash:
@@ -165,9 +159,7 @@ def test_one_of_several_names_that_moved_finds_the_others(pair: LogPair, crash: 
             os.link(path, path.parent / f"{name}{number}")
     os.mkfifo(pair.mount / "d1" / "pipe")
     os.link(pair.mount / "d1" / "pipe", pair.mount / "d9" / "pipe")
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     (large.parent / "z0").rename(pair.mount / "a moved")
     poke(large.parent / "a0", 200_000, b"changed")
     made[6].unlink()
@@ -188,9 +180,7 @@ def test_a_file_whose_known_name_went_is_replicated_by_another(pair: LogPair) ->
     (pair.mount / "sub/first").write_text("file")
     os.link(pair.mount / "sub/first", pair.mount / "second")
     with (pair.mount / "second").open("r+") as file:
-        pair.fail_back()
-        pair.await_empty_log()
-        pair.part()
+        pair.part_in_sync()
         (pair.mount / "sub/first").unlink()
         (pair.mount / "sub").rmdir()
         pair.fail_back()
@@ -236,9 +226,7 @@ def test_a_directory_in_which_only_the_target_makes_a_file_anew_keeps_its_time(p
     for file in ("d1/a", "x/y"):
         (root / file).write_text(file)
     os.link(root / "d1/a", root / "d3/b")
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     os.link(root / "d1/a", root / "d2/c")
     subprocess.run(["ln", "-f", root / "x/y", root / "d3/b"], check=True)
     pair.fail_back()
@@ -254,9 +242,7 @@ def test_a_name_that_became_one_of_another_file_with_several(pair: LogPair, cras
     os.mkfifo(root / "pipe")
     for name in ("pipe 2", "pipe 3"):
         os.link(root / "pipe", root / name)
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     (root / "b").unlink()
     (root / "b").write_bytes(b"b" * 9000)
     os.link(root / "b", root / "b 2")
@@ -281,9 +267,7 @@ def test_a_file_that_lost_the_name_it_was_written_by(pair: LogPair, scratch: Pat
     path.parent.mkdir()
     path.write_bytes(os.urandom(3 << 20))
     os.link(path, pair.mount / "other name")
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     poke(path, 2 << 20, b"changed")
     path.unlink()
     if much:
@@ -303,9 +287,7 @@ def test_a_file_that_was_made_long_before_it_was_written(pair: LogPair, crash: b
     path = pair.mount / "file"
     path.touch()
     os.truncate(path, 2 << 20)
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     poke(path, 0, b"changed")
     if crash:
         pair.kill_primary()
@@ -318,9 +300,7 @@ def test_of_a_hole_nothing_travels_and_nothing_is_read(pair: LogPair) -> None:
     """16 TiB of it cost nothing. To read them takes hours, and until then there is no second copy."""
     path, end = pair.mount / "file", (1 << 44) - 4096
     path.write_bytes(b"x" * (5 << 20))
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     os.truncate(path, 1000)
     os.truncate(path, end)
     poke(path, end - 3, b"end")
@@ -462,9 +442,7 @@ def test_a_primary_that_is_killed_while_paired(pair: LogPair, number: int) -> No
 def test_a_limit_also_holds_for_a_few_changed_blocks() -> None:
     with LogPair(rate_bytes_s=8 << 20) as pair:
         (pair.mount / "table").write_bytes(bytes(8 << 20))
-        pair.fail_back()
-        pair.await_empty_log()
-        pair.part()
+        pair.part_in_sync()
         with (pair.mount / "table").open("r+b") as file:
             file.write(os.urandom(8 << 20))
         until("the log has it", lambda: pair.primary.do("stats")["stats"]["dirty_bytes"] == 8 << 20)
@@ -502,9 +480,7 @@ def _stop(pair: LogPair) -> None:
 def test_a_silent_target_does_not_hold_changes_back() -> None:
     with LogPair(freeze_s=5) as pair:
         made = files(pair.mount, 20)
-        pair.fail_back()
-        pair.await_empty_log()
-        pair.part()
+        pair.part_in_sync()
         poke(made[3], 5, b"changed")
         pair.begin_fail_back(_stop)
         began = time.monotonic()
@@ -528,9 +504,7 @@ def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
     """In a round beside applications nobody waits for it but the next failback."""
     with LogPair() as pair:
         made = files(pair.mount, 100, 1_000_000)
-        pair.fail_back()
-        pair.await_empty_log()
-        pair.part()
+        pair.part_in_sync()
         for path in made:
             path.write_bytes(os.urandom(1_000_000))
         before = _sockets(pair)
@@ -547,9 +521,7 @@ def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
 def test_a_log_that_lies_is_found(pair: LogPair) -> None:
     """The negative control: with one of its marks gone the copies stay different, and the comparison sees it."""
     made = files(pair.mount, 20)
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     poke(made[3], 5, b"changed")
     pair.kill_primary()
     bitmap = pair.log()
@@ -565,9 +537,7 @@ def test_a_log_that_lies_is_found(pair: LogPair) -> None:
 
 def test_a_file_that_the_target_does_not_have_is_a_lie(pair: LogPair) -> None:
     made = files(pair.mount, 20)
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     poke(made[3], 5, b"changed")
     (pair.copy / made[3].relative_to(pair.mount)).unlink()
     with pytest.raises(AssertionError, match="the peer lacks it"):
@@ -576,9 +546,7 @@ def test_a_file_that_the_target_does_not_have_is_a_lie(pair: LogPair) -> None:
 
 def test_more_missing_files_than_one_answer_names_are_not_forgotten(pair: LogPair) -> None:
     made = files(pair.mount, 1100)  # So many that the first round is not frozen.
-    pair.fail_back()
-    pair.await_empty_log()
-    pair.part()
+    pair.part_in_sync()
     for file in made:
         poke(file, 5, b"changed")
         (pair.copy / file.relative_to(pair.mount)).unlink()

@@ -43,8 +43,7 @@ def engine_of(node: MirrorNode) -> int:
 @rotates
 def test_the_primary_without_its_data_path_steps_down_and_the_other_takes_over() -> None:
     with TwoNodes("fpe") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             os.kill(engine_of(one), signal.SIGKILL)
@@ -58,8 +57,7 @@ def test_the_primary_without_its_data_path_steps_down_and_the_other_takes_over()
 
 def test_the_primary_without_its_process_lets_the_other_take_over() -> None:
     with TwoNodes("fpm") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             main = one.pids()[0]
@@ -76,8 +74,7 @@ def test_the_primary_without_its_process_lets_the_other_take_over() -> None:
 @rotates
 def test_the_secondary_loses_a_process_and_the_application_writes_on(which: str) -> None:
     with TwoNodes("fsp") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             if which == "process":
@@ -149,8 +146,7 @@ def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
     """A half-synced copy leads nobody; what was acknowledged alone is there when its node is back."""
     dice = random.Random(SEED)
     with TwoNodes("fpr", disks={1: "512M", 2: "512M"}, rate_bytes_s=8 * MB) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for _ in range(2):
             two.kill()
             one.wait("alone", lambda status: status["gate"] == "alone")
@@ -187,8 +183,7 @@ def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
 @rotates
 def test_a_one_way_cut_leaves_one_primary(deaf: int) -> None:
     with TwoNodes("fow", peer_timeout_s=2.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             nodes.deafen(nodes.nodes[deaf - 1])
@@ -255,8 +250,7 @@ def test_a_wire_on_which_nothing_moves_holds_the_application_up_no_longer_than_i
 @rotates
 def test_a_frozen_peer_holds_the_application_up_no_longer_than_is_configured() -> None:
     with TwoNodes("ffz", peer_timeout_s=2.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             frozen = two.pids()
@@ -278,9 +272,8 @@ def test_a_frozen_peer_holds_the_application_up_no_longer_than_is_configured() -
 @rotates
 def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() -> None:
     with TwoNodes("fna", arbiter="witness:10.93.0.1:7900", peer_timeout_s=2.0, hold_s=4.0) as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.kill_witness()
         with writing(one) as writer:
             writer.goes_on()
@@ -304,9 +297,8 @@ def test_without_peer_and_arbiter_operations_fail_in_time_and_status_says_why() 
 def test_a_second_order_to_promote_says_who_does_not_answer() -> None:
     """It said "wait for the arbiter's answer", whatever had become of that."""
     with TwoNodes("fns", arbiter="witness:10.93.0.1:7900", peer_timeout_s=2.0) as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.kill_witness()
         one.kill()
         with ThreadPoolExecutor(1) as people:
@@ -358,8 +350,7 @@ def test_flipped_bits_in_a_resync_only_delay_it() -> None:
 @rotates
 def test_a_node_with_the_other_nodes_keys_does_not_start_and_says_why() -> None:
     with TwoNodes("fwk") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         for file in (nodes.base / "keys/node-1").iterdir():
             (nodes.base / "keys/node-2" / file.name).write_bytes(file.read_bytes())
@@ -397,8 +388,7 @@ def room(node: MirrorNode) -> int:
 def test_two_disks_that_are_full_at_once_are_the_applications_error_and_nothing_else() -> None:
     """For root and for others: the primary writes into what ext4 reserves, and so does its peer."""
     with TwoNodes("ffp", disks={1: "64M", 2: "64M"}, disk=OrdinaryDisk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.data.chmod(0o777)
         with (one.home / "filler").open("wb") as filler:  # until the peer has room for half a write more
             os.posix_fallocate(filler.fileno(), 0, max(1, room(one) - room(two)) + MB // 2)
@@ -414,8 +404,7 @@ def test_two_disks_that_are_full_at_once_are_the_applications_error_and_nothing_
 @rotates
 def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
     with TwoNodes("ffc", disks={1: "192M", 2: "384M"}, disk=OrdinaryDisk) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         assert fill(one.data, "large") == errno.ENOSPC
         assert one.wait("full", lambda status: status["full"])["in_sync"]
         assert "is full, so writes may fail" in one.ctl("status", "--check", code=3)["trouble"]
@@ -431,8 +420,7 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
 @rotates
 def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_copy() -> None:
     with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0, standby_timeout_s=6) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "before").write_text("on both")
         writer = threading.Thread(target=(one.data / "large").write_bytes, args=(os.urandom(100 * MB),))
         writer.start()
@@ -461,8 +449,7 @@ def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_who
 def test_a_full_disk_does_not_stop_a_failover() -> None:
     """A node's own files are on the disk that is full."""
     with TwoNodes("fff", disks={1: "64M", 2: "64M"}) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with writing(one) as writer:
             writer.goes_on()
             filler = two.home / "filler"
@@ -482,8 +469,7 @@ def test_a_full_disk_does_not_stop_a_failover() -> None:
 def test_a_cable_that_is_pulled_in_a_failback_from_the_log() -> None:
     """Nothing comes back, not even an error; the application goes on, and the next failback takes up where it can."""
     with TwoNodes("fcb") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.wait_for_empty_log()
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")

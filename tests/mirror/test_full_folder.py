@@ -70,8 +70,7 @@ def test_a_new_mirror_without_room_for_its_log_says_so_and_starts_when_there_is_
 @rotates
 def test_a_node_remembers_that_its_disk_lost_a_write() -> None:
     with TwoNodes("ffu", disks=DISKS, disk=WithFolderApart, peer_timeout_s=3.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "table", bytes(len(TABLE)))
         with full(two), sick(two):
             write(one.data / "table", TABLE)
@@ -87,8 +86,7 @@ def test_a_node_remembers_that_its_disk_lost_a_write() -> None:
 @rotates
 def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
     with TwoNodes("ffv", disks=DISKS, disk=WithFolderApart) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "table", b"right")
         one.ctl("swap")  # The activity log forgets the file, so that no resync from the log mends it.
         two.wait_in_sync()
@@ -112,8 +110,7 @@ def test_everything_is_compared_and_mended_without_a_memo(tmp_path: Path) -> Non
     """On most servers /tmp is on the same disk, so it takes no file either."""
     no_tmp = "import tempfile; tempfile.tempdir = '/nonexistent'"
     with mutated(tmp_path, no_tmp), TwoNodes("ffr", disks=DISKS, disk=WithFolderApart) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "table", b"right")
         write(two.data / "table", b"wrong")
         for node in nodes.nodes:  # A resync deletes the memos, which would make room.

@@ -113,8 +113,7 @@ SecondarySide.stop, target.on_done = stop_slowly, lambda *_: None
 @pytest.mark.rotates(1)
 def test_an_interrupted_resync_leaves_a_copy_half_synced_only_if_it_has_changed(tmp_path: Path, written: str) -> None:
     with TwoNodes("hsy") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for number in range(20):
             write(one.data / f"file{number}", b"old")
         two.wait("equal", lambda _: not nodes.differences())  # Modification times follow within a second.

@@ -55,8 +55,7 @@ def impatient(tag: str) -> TwoNodes:
 @rotates
 def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as program, mutated(tmp_path, LOCKS_TWICE), impatient("hdl") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "before", b"committed")
         hanging = program.submit((one.data / "deadly").mkdir)
         assert isinstance(hanging.exception(6 * DEADLOCK_S), OSError)
@@ -70,8 +69,7 @@ def test_a_primary_whose_data_path_is_deadlocked_steps_down(tmp_path: Path) -> N
 def test_a_data_path_that_waits_for_its_disk_is_not_taken_for_deadlocked() -> None:
     """One thread waits to write the journal. The others sleep on locks meanwhile."""
     with ThreadPoolExecutor(1) as program, impatient("hsd") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         data_path, new = one.data_path_pid(), one.data / "new"
         run("fsfreeze", "--freeze", one.home)
         try:
@@ -94,8 +92,7 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
         ThreadPoolExecutor(1) as program,
         TwoNodes("hdh", second="ext4", peer_timeout_s=2.0, disk_timeout_s=72) as nodes,
     ):
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         (one.state / "m" / WANTED).touch()  # Only then does `farmctl status` judge the mirror.
 
         def told() -> list[str]:
@@ -159,8 +156,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
             "hho", second="ext4", peer_timeout_s=2.0, disk_timeout_s=8 if by == "itself" else 72, arbiter="operator"
         ) as nodes,
     ):
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.wal / "table", b"committed")
         with frozen(one):
             waiting = program.submit(write, one.wal / "never committed", b"x")
@@ -217,8 +213,7 @@ NodeJournal.paths_that_differ, ChildProcess.do = paths_that_differ, do
 def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp_path: Path) -> None:
     """Its receiving process starts slowly, too, as on a busy server."""
     with mutated(tmp_path, SLOW_SEARCH), TwoNodes("hss") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")  # Its checkpoint empties the log.
         two.ctl("stop")
         one.ctl("promote")
@@ -273,8 +268,7 @@ def test_a_resync_removes_folders_however_deep_they_are_nested() -> None:
 def test_a_resync_that_a_long_path_holds_up_names_it_and_the_way_out(depth: int) -> None:
     """The data path must search for the name that a file has left."""
     with TwoNodes("hlp") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         write(one.data / "near", b"x")
@@ -315,8 +309,7 @@ snapshot.share_tree = share_tree
 def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> None:
     """As with many files. The primary tries again meanwhile, and no try may begin the snapshot anew."""
     with mutated(tmp_path, SLOW_SNAPSHOT), TwoNodes("hss", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         write(one.data / "meanwhile", b"committed")
         two.ctl("start")
@@ -363,8 +356,7 @@ def test_a_slow_last_pass_gets_more_time_up_to_a_limit_and_programs_write_betwee
 @rotates
 def test_both_nodes_name_the_frozen_disk_of_the_secondary() -> None:
     with TwoNodes("hfs", second="ext4", peer_timeout_s=2.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with frozen(two):
             write(one.wal / "table", b"committed")
             here = two.wait("naming its disk", lambda status: "disk hangs" in status["why"])

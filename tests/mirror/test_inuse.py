@@ -191,8 +191,7 @@ def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
 @rotates
 def test_a_swap_names_a_loop_device_and_a_map() -> None:
     with TwoNodes("mhl") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         (one.data / "file").write_bytes(bytes(1 << 20))
         with _loop(one.data / "file") as loop, _program("map_file()", one.data, one.home) as program:
             said = " ".join(one.refused("swap").split())
@@ -206,8 +205,7 @@ def test_a_swap_names_a_loop_device_and_a_map() -> None:
 @rotates
 def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_again(options: tuple[str, ...]) -> None:
     with TwoNodes("mhf", *options) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place, point = one.places["data"], one.point
         target = point if options else place
         ways = [
@@ -232,8 +230,7 @@ def test_a_primary_whose_file_system_is_ended_by_force_steps_down_and_can_serve_
 @rotates
 def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tuple[str, ...]) -> None:
     with TwoNodes("mro", *options) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         for how in ("remount,bind,ro", "remount,ro"):
             run("mount", "-i", "-o", how, place)
@@ -247,8 +244,7 @@ def test_a_primary_whose_directory_is_remounted_read_only_steps_down(options: tu
 @rotates
 def test_a_promotion_names_the_programs_that_stayed_in_the_dead_mount(how: str, tmp_path: Path) -> None:
     with TwoNodes("mdm") as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         place = one.places["data"]
         with _program("os.chdir(data)", place, tmp_path) as stayed, _program("", place, tmp_path) as unrelated:
             if how == "kill -9":

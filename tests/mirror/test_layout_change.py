@@ -70,8 +70,7 @@ def add_second(nodes: TwoNodes) -> None:
 
 def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path: Path) -> None:
     with TwoNodes("mla") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "old").write_text("committed")
         add_second(nodes)
         (one.second / "wal/new").write_text("committed, too")
@@ -114,8 +113,7 @@ def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path
 @rotates
 def test_a_directory_that_is_in_use_is_not_added_and_the_mirror_serves_as_before() -> None:
     with TwoNodes("mlu") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         add_second(nodes)
         with subprocess.Popen(["sleep", "300"], cwd=one.second / "wal") as user:
             try:

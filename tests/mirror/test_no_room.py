@@ -33,8 +33,7 @@ DISKS = {1: "320M", 2: "320M"}
 @rotates
 def test_an_fallocate_that_finds_no_room_leaves_both_copies_equal(options: tuple[str, ...]) -> None:
     with TwoNodes("nfa", disks=DISKS) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         write(one.data / "table", b"x" * 100_000)
         command = ["fallocate", *options, "--length", "1G", str(one.data / "table")]
         assert "No space left" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
@@ -53,8 +52,7 @@ class FewInodes(Disk):
 @rotates
 def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
     with TwoNodes("nin", disks={2: "128M"}, disk=FewInodes, peer_timeout_s=2.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for number in range(400):
             write(one.data / str(number), b"x")
         one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"])
@@ -65,8 +63,7 @@ def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
 @rotates
 def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forgets_that() -> None:
     with TwoNodes("nrs", disks={2: "64M"}) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         write(one.data / "large", os.urandom(50 << 20))
         two.start()
@@ -99,8 +96,7 @@ def test_a_file_that_the_other_file_system_cannot_hold_is_named() -> None:
         return (Xfs if image.name == "disk1" else Disk)(image, point, size)
 
     with TwoNodes("nxa", disks=DISKS, disk=disk, peer_timeout_s=2.0) as nodes:
-        one = nodes.one
-        begin(nodes)
+        one, _ = begin(nodes)
         write(one.data / "odd", b"x")
         os.setxattr(one.data / "odd", "user.large", bytes(20_000))
         one.wait("naming it", lambda status: "'odd'" in status["trouble"])
@@ -200,8 +196,7 @@ def test_registers_are_written_on_a_full_disk_and_outlast_its_power(tmp_path: Pa
 def test_a_node_whose_own_files_are_on_a_full_btrfs_is_promoted() -> None:
     """Btrfs needs new room to overwrite a file, unless it is told otherwise while the file is empty."""
     with TwoNodes("nbt", disks={2: "320M"}, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "before", b"committed")
         _fill(two.home)
         one.kill()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import FILE
-from tests.mirror.support.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, fail_over, mutated
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 
@@ -56,9 +56,7 @@ def test_the_main_path(tls: bool) -> None:
         assert (two.data / "sub/deep/file").read_text() == "live"
         equal(nodes)
 
-        one.kill()
-        two.wait("alone", lambda status: not status["peer"]["connected"])
-        two.ctl("promote")
+        fail_over(one, two)
         with (two.data / "before").open("r+b") as file:
             file.seek(3 * MB)
             file.write(b"changed alone")
@@ -107,8 +105,7 @@ def _goes_on(node: MirrorNode, done: list[int]) -> None:
 @rotates
 def test_failback_while_the_application_writes() -> None:
     with TwoNodes("mfb") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         stop, done = threading.Event(), list[int]()
         writer = threading.Thread(target=_write_forever, args=(one.data, stop, done))
         writer.start()
@@ -128,11 +125,8 @@ def test_failback_while_the_application_writes() -> None:
 
 def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up() -> None:
     with TwoNodes("mst") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
-        one.kill()
-        two.wait("alone", lambda status: not status["peer"]["connected"])
-        two.ctl("promote")
+        one, two = begin(nodes)
+        fail_over(one, two)
         (two.data / "only-two").write_text("acknowledged alone")
         two.kill()
 
@@ -199,8 +193,7 @@ def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_t
     waits = tmp_path / "waits"
     disks = {2: "256M"}
     with mutated(tmp_path, RESYNC_WAITS.format(waits)), TwoNodes("mhu", disks=disks, rate_bytes_s=1_000_000) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
         (one.data / "table").write_bytes(os.urandom(16 * MB))
@@ -238,8 +231,7 @@ def test_a_half_synced_copy_is_refused() -> None:
 @rotates
 def test_a_cut_cable_leaves_one_primary_and_a_mended_one_makes_both_equal() -> None:
     with TwoNodes("mcc") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.cut()
         (one.data / "held").write_text("until the arbiter has spoken")
         one.wait("alone", lambda status: status["gate"] == "alone")
@@ -283,8 +275,7 @@ def test_a_directory_in_use_is_not_taken_away() -> None:
 @rotates
 def test_an_empty_directory_in_its_place_is_not_taken_for_the_copy() -> None:
     with TwoNodes("mid") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "precious").write_text("only here and there")
         two.ctl("stop")
         two.uncover()
@@ -305,8 +296,7 @@ def test_an_empty_directory_in_its_place_is_not_taken_for_the_copy() -> None:
 @rotates
 def test_a_mount_that_only_the_node_sees_is_told() -> None:
     with TwoNodes("mpr") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         two.start(within=("unshare", "--mount", "--propagation", "slave"))
         one.wait_in_sync()
@@ -345,9 +335,7 @@ def test_killed_at_any_moment_a_node_comes_back() -> None:
             primary = _primary(nodes)
             other = nodes.two if primary is nodes.one else nodes.one
             (primary.data / f"file{number}").write_bytes(os.urandom(8 * MB))
-            primary.kill()
-            other.wait("alone", lambda status: not status["peer"]["connected"])
-            other.ctl("promote")
+            fail_over(primary, other)
             (other.data / f"alone{number}").write_bytes(os.urandom(8 * MB))
             primary.ctl("start")
             time.sleep(0.03 * number)
@@ -360,11 +348,8 @@ def test_killed_at_any_moment_a_node_comes_back() -> None:
 @rotates
 def test_the_operators_word_moves_a_mirror_without_a_third_machine() -> None:
     with TwoNodes("mop", arbiter="operator") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
-        one.kill()
-        two.wait("alone", lambda status: not status["peer"]["connected"])
-        two.ctl("promote")
+        one, two = begin(nodes)
+        fail_over(one, two)
         (two.data / "alone").write_text("by the operator's word")
         one.ctl("start")
         two.wait_in_sync()
@@ -376,8 +361,7 @@ def test_the_operators_word_moves_a_mirror_without_a_third_machine() -> None:
 @rotates
 def test_a_running_mirror_goes_along_when_its_register_moves() -> None:
     with TwoNodes("mrm") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         before = one.status()["generation"]
         for node in nodes.nodes:
             settings = node.state / "m" / FILE
@@ -421,9 +405,8 @@ def test_two_of_three_voters_decide_and_without_them_nothing_is_acknowledged_alo
 @rotates
 def test_a_witness_decides_and_without_it_nothing_is_acknowledged_alone() -> None:
     with TwoNodes("mwi", arbiter="witness:10.93.0.1:7900") as nodes:
-        one, two = nodes.nodes
         nodes.start_witness()
-        begin(nodes)
+        one, two = begin(nodes)
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
         two.ctl("start")

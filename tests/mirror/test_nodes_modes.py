@@ -18,7 +18,7 @@ import pytest
 from farmd.mirror.datapath.kernel_mounts import layers, top
 from farmd.mirror.datapath.packing import pack
 from tests.mirror.support.images import PlainImage
-from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, fail_over
 from tests.mirror.support.power import sync_file_system
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
@@ -29,12 +29,6 @@ rotates = pytest.mark.rotates(3, group="variants")
 
 MB = 1 << 20
 IMAGE = "farmd.image"
-
-
-def _fail_over(nodes: TwoNodes) -> None:
-    nodes.one.kill()
-    nodes.two.wait("alone", lambda status: not status["peer"]["connected"])
-    nodes.two.ctl("promote")
 
 
 def _names(root: Path) -> set[str]:
@@ -60,7 +54,7 @@ def test_what_is_excluded_stays_on_its_node_through_a_whole_life() -> None:
         assert one.ctl("verify")["equal"]
         assert _names(two.data) == {"before", "cache", "cache/own", "own.tmp", "folder", "folder/kept"}
 
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         (two.data / "alone").write_text("x")
         (two.data / "own.tmp").write_text("node 2, as primary")
         one.ctl("start")
@@ -168,7 +162,7 @@ def test_a_directory_that_is_a_mount_point() -> None:
         begin(nodes)
         (one.data / "live").write_bytes(os.urandom(MB))
         assert one.ctl("verify")["equal"]
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         (two.data / "alone").write_text("x")
         one.ctl("start")
         two.wait_in_sync()
@@ -208,8 +202,7 @@ def test_an_image_is_never_mounted_twice(tmp_path: Path) -> None:
 
 def test_an_image_through_failover_failback_and_swap() -> None:
     with TwoNodes("mig", "--image", "64M") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "sub").mkdir()
         (one.data / "sub/file").write_text("in the image")
         sync_file_system(one.data)
@@ -218,7 +211,7 @@ def test_an_image_through_failover_failback_and_swap() -> None:
         with (one.data / "open").open("w"):
             assert "in use by" in one.refused("demote")
 
-        _fail_over(nodes)
+        fail_over(*nodes.nodes)
         assert (two.data / "sub/file").read_text() == "in the image"
         (two.data / "alone").write_text("x")
         one.ctl("start")
@@ -262,8 +255,7 @@ def _fill(path: Path) -> None:
 @rotates
 def test_an_image_that_a_full_disk_made_read_only_is_given_up_when_there_is_room() -> None:
     with TwoNodes("mia", "--image", "64M", disks={1: "128M", 2: "128M"}) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "before").write_text("kept")
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
@@ -309,8 +301,7 @@ def test_a_node_says_primary_only_when_its_image_is_mounted_and_says_when_that_i
 @rotates
 def test_a_forced_demotion_ends_who_is_in_an_image() -> None:
     with TwoNodes("mif", "--image", "32M") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with (one.data / "open").open("wb", buffering=0) as file:
             file.write(b"before\n")
             os.fsync(file.fileno())
@@ -326,8 +317,7 @@ def test_a_forced_demotion_ends_who_is_in_an_image() -> None:
 @rotates
 def test_a_frozen_image_ends_with_its_primary(is_planned: bool) -> None:
     with TwoNodes("mfz", "--image", "32M") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "table").write_text("rows")
         loop = Path("/sys/block", Path(top(one.data).source).name, "diskseq")
         attached = loop.read_text()  # It changes when the loop device gives up its file.

@@ -40,8 +40,7 @@ def test_a_file_is_replicated_although_its_excluded_name_was_used_first() -> Non
 def test_a_swap_keeps_what_was_written_through_another_mount_of_the_image() -> None:
     """As by a container, whose programs have no file open at the moment of the order."""
     with TwoNodes("wim", "--image", "32M") as nodes, ThreadPoolExecutor() as pool:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         volume = nodes.base / "volume"
         volume.mkdir()
         run("mount", "--bind", one.data, volume)

@@ -65,8 +65,7 @@ def test_the_secondary_comes_back_alone_after_both_lost_power() -> None:
 def test_a_primary_alone_comes_back_after_it_lost_power_and_its_log_names_all_that_the_peer_lacks() -> None:
     dice = random.Random(SEED)
     with TwoNodes("pwa", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for _ in range(LOSSES):
             two.kill()
             one.wait("alone", lambda status: status["gate"] == "alone")
@@ -84,8 +83,7 @@ def test_a_primary_alone_comes_back_after_it_lost_power_and_its_log_names_all_th
 def test_disks_that_ignore_flushes_lose_what_was_acknowledged() -> None:
     """Otherwise the tests above could not see any loss."""
     with TwoNodes("pwd", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for node in nodes.nodes:  # they lie from now on, not while the mirror was made
             node.ctl("stop")
             assert isinstance(node.disk, VolatileDisk)

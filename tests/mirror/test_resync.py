@@ -100,8 +100,7 @@ def test_verify_under_load_names_what_differs_and_nothing_else_and_repair_mends_
 @rotates
 def test_verify_is_the_primarys_in_sync() -> None:
     with TwoNodes("mrp") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         assert "primary" in two.refused("verify")
         two.kill()
         one.wait("alone", lambda status: not status["peer"]["connected"])

@@ -28,7 +28,7 @@ from farmd.mirror.node.local.clone import DirectoryClone
 from farmd.mirror.node.local.snapshot import CopySnapshot, share_tree
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
-from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, fail_over
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
@@ -83,8 +83,7 @@ def _btrfs(tmp_path: Path) -> Iterator[Path]:
 
 def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]:
     """Lose node 1 while it overwrites the copy of node 2. Returns the files that this copy had before."""
-    one, two = nodes.nodes
-    begin(nodes)
+    one, two = begin(nodes)
     files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
     for name, data in files.items():
         write(one.data / name, data)
@@ -182,8 +181,7 @@ def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
 @rotates
 def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]) -> None:
     with TwoNodes("egu", disks=DISKS, disk=disk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for number in range(6):
             write(one.data / f"table{number}", os.urandom(44 << 20))
         two.ctl("stop")
@@ -199,8 +197,7 @@ def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]
 def test_people_are_told_why_no_snapshot_could_be_made() -> None:
     """On Btrfs a file with checksums shares no blocks with a file without them."""
     with TwoNodes("ens", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(one.data / "table", os.urandom(8 << 20))
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
@@ -216,8 +213,7 @@ def test_people_are_told_why_no_snapshot_could_be_made() -> None:
 def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) -> None:
     """Btrfs answers EIO for a block with a wrong checksum."""
     with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         right = os.urandom(1 << 20)
         write(one.data / "table", right)
         run("sync", "-f", one.home)
@@ -260,8 +256,7 @@ def test_a_bad_block_on_the_primary_sends_people_to_the_other_node(obeys: bool) 
 @rotates
 def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Disk]) -> None:
     with TwoNodes("ebt", disks=DISKS, disk=disk) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "folder").mkdir()
         write(one.data / "folder/table", os.urandom(32 << 20))
         write(one.data / "gone", b"soon")
@@ -273,9 +268,7 @@ def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Dis
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
         write(two.data / "last", b"acknowledged")
 
-        two.kill()
-        one.wait("alone", lambda status: not status["peer"]["connected"])
-        one.ctl("promote")
+        fail_over(two, one)
         assert (one.data / "last").read_bytes() == b"acknowledged"
         with (one.data / "folder/table").open("r+b") as table:
             os.pwrite(table.fileno(), b"a row", 20 << 20)
@@ -393,8 +386,7 @@ def rot(one: MirrorNode, name: str, mark: bytes) -> None:
 def test_a_bad_block_of_the_primary_is_an_error_and_the_other_node_takes_over(access: str) -> None:
     """The kernel reads up to the bad block. FUSE would take that short answer for the end of the file."""
     with TwoNodes("ebb", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         data = os.urandom(1 << 20)
         write(one.data / "table", data)
         rot(one, "table", data[8192 + 100 : 8192 + 132])
@@ -411,8 +403,7 @@ def test_a_bad_block_of_the_primary_is_an_error_and_the_other_node_takes_over(ac
 @rotates
 def test_a_promotion_does_not_count_on_a_spare_process_that_has_died() -> None:
     with TwoNodes("esp") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("demote")
         agent, *children = two.pids()
         for pid in children:
@@ -441,8 +432,7 @@ def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_cop
 @rotates
 def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_repeated() -> None:
     with TwoNodes("ebl", disks=DISKS, disk=Btrfs) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         data = os.urandom(1 << 20)

@@ -152,8 +152,7 @@ def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_pr
 @rotates
 def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() -> None:
     with TwoNodes("msp") as nodes:
-        two = nodes.two
-        begin(nodes)
+        _, two = begin(nodes)
         two.kill()
         take = f"import socket; s = socket.create_server({address(load(two.state / 'm').listen)}); print(); input()"
         command = ["nsenter", f"--net=/run/netns/{two.netns}", sys.executable, "-uc", take]
@@ -170,8 +169,7 @@ def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() ->
 @rotates
 def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None:
     with TwoNodes("msn") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         one.ctl("swap")
         one.wait_in_sync()
         two.ctl("demote")

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import FarmError
-from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, fail_over, mutated
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(5, group="variants")
@@ -29,8 +29,7 @@ FAR_S = 300.0
 @rotates
 def test_who_knows_that_the_secondary_is_gone_spares_applications_the_wait() -> None:
     with TwoNodes("mtg", peer_timeout_s=FAR_S) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.cut()
         writer = threading.Thread(target=(one.data / "row").write_text, args=("committed",))
         writer.start()
@@ -50,8 +49,7 @@ def test_who_knows_that_the_secondary_is_gone_spares_applications_the_wait() -> 
 
 def test_who_knows_that_the_primary_is_gone_promotes_at_once() -> None:
     with TwoNodes("mtp", peer_timeout_s=FAR_S) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "row").write_text("committed")
         nodes.cut()
         two.api().order_mirror("m", "peer-gone", {})
@@ -74,8 +72,7 @@ def _stream_ports(primary: MirrorNode) -> tuple[int, int]:
 def test_a_secondary_that_hears_nothing_gets_the_register_before_its_primary() -> None:
     """The end of the stream overtook the message `takes-over`, and the primary went on alone without clients."""
     with TwoNodes("mtd", peer_timeout_s=FAR_S) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "row").write_text("committed")
         nodes.deafen(two, but=_stream_ports(one))
         time.sleep(3)  # A control message of node 2 is unacknowledged by now, so its TCP holds back the next ones.
@@ -88,8 +85,7 @@ def test_a_secondary_that_hears_nothing_gets_the_register_before_its_primary() -
 @rotates
 def test_a_primary_knows_until_farmd_there_says_so_that_the_old_application_may_run() -> None:
     with TwoNodes("mto") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         for primary, other in ((one, two), (two, one), (one, two)):
             assert (primary.status()["peer"]["old_application"], other.status()["old_application"]) == (True, True)
             primary.api().order_mirror("m", "application-ended", {})  # Too late: it is about an earlier mount.
@@ -105,8 +101,7 @@ def test_a_forced_swap_does_not_wait_for_somebodys_shell(tmp_path: Path) -> None
     """So a module's clients do not, either: its application has ended by then."""
     lines = f"from farmd.mirror.node.replication import primary\nprimary.IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("mts") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with subprocess.Popen(["sleep", str(FAR_S)], cwd=one.data) as shell:
             try:
                 assert f"sleep (pid {shell.pid})" in one.refused("swap")
@@ -130,8 +125,7 @@ def test_a_stop_answers_a_promotion_that_waits_for_the_arbiter() -> None:
 def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Path, verb: str, code: int) -> None:
     lines = f"from farmd.mirror.node.replication import primary\nprimary.FORCED_IDLE_WAIT_S = {FAR_S}\n"
     with mutated(tmp_path, lines), TwoNodes("msr") as nodes, ThreadPoolExecutor() as people:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "file").write_text("before the stop")
         with subprocess.Popen(["sleep", str(FAR_S)], cwd=one.data) as shell:
             try:
@@ -148,8 +142,7 @@ def test_a_stop_answers_an_order_to_resign_that_waits_for_programs(tmp_path: Pat
 @rotates
 def test_a_primary_without_farmd_hands_over_when_its_peer_asks_though_programs_are_in() -> None:
     with TwoNodes("mtf") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
 
         def is_primary(status: dict[str, Any]) -> bool:
             if status["role"] == "waiting" and not status["peer"]["primary"]:
@@ -170,8 +163,7 @@ def test_a_primary_without_farmd_hands_over_when_its_peer_asks_though_programs_a
 @rotates
 def test_a_primary_without_farmd_hands_over_what_no_program_uses_any_more() -> None:
     with TwoNodes("mti") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with (one.data / "row").open("wb", buffering=0) as row:
             one.kill_farmd()
             two.api().order_mirror("m", "ask-if-idle", {})
@@ -185,8 +177,7 @@ def test_a_primary_without_farmd_hands_over_what_no_program_uses_any_more() -> N
 @rotates
 def test_promotion_right_behind_the_primarys_death_waits_until_it_is_certain() -> None:
     with TwoNodes("mtw") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         (one.data / "row").write_text("committed")
         assert "Run `switchover`" in two.refused("promote")
         nodes.cut()  # first, so that its end is not heard
@@ -224,8 +215,7 @@ sys.stdin.read()
 def test_silent_connections_do_not_close_the_mirrors_port() -> None:
     """More than a process may have descriptors."""
     with TwoNodes("mts") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.kill()
         command = ["nsenter", f"--net=/run/netns/{two.netns}", sys.executable, "-c", STRANGERS, one.address]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as strangers:
@@ -240,8 +230,7 @@ def test_silent_connections_do_not_close_the_mirrors_port() -> None:
 def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str | None) -> None:
     """Whichever side is given up."""
     with TwoNodes("mtb", arbiter=arbiter) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         nodes.cut()
         one.wait("alone", lambda status: status["gate"] == "alone")
         two.wait("alone", lambda status: not status["peer"]["connected"])
@@ -258,9 +247,7 @@ def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str 
             one.ctl("promote", "--accept", "stale")
         one.wait_in_sync()
 
-        one.kill()
-        two.wait("alone", lambda status: not status["peer"]["connected"])
-        two.ctl("promote")
+        fail_over(one, two)
         assert (two.data / "right").read_text() == "kept"
         one.ctl("start")
         equal(nodes, two)
@@ -269,8 +256,7 @@ def test_behind_a_split_brain_that_was_mended_either_node_may_lead(arbiter: str 
 @rotates
 def test_without_a_third_machine_a_node_that_was_down_is_not_promoted_unasked() -> None:
     with TwoNodes("mto", arbiter="operator") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         two.kill()
         one.wait("alone", lambda status: status["gate"] == "alone")
         (one.data / "row").write_text("committed alone")

@@ -31,8 +31,7 @@ def commit_s(path: Path) -> float:
 @pytest.mark.rotates(1)
 def test_a_standby_holds_a_commit_up_for_three_seconds_at_most(fault: str) -> None:
     with TwoNodes("tsh", disks={2: "256M"}, disk=VolatileDisk, second="ext4" * (fault.startswith("frozen"))) as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         write(table := one.directories[-1] / "table", b"before")
         with {"frozen file system": frozen, "silent device": silent}.get(fault, nullcontext)(two):
             if fault == "broken link":
@@ -48,8 +47,7 @@ def test_a_standby_holds_a_commit_up_for_three_seconds_at_most(fault: str) -> No
 @rotates
 def test_a_running_primary_takes_a_longer_standby_timeout() -> None:
     with ThreadPoolExecutor(1) as program, TwoNodes("tsl", second="ext4") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         settings = one.state / "m" / FILE
         settings.write_text(f"standby_timeout_s = 12\n{settings.read_text()}")
         time.sleep(5)  # The agent reads the file every two seconds.

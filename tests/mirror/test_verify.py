@@ -374,8 +374,7 @@ Resync.attach_stream = stream
 def test_without_a_new_stream_a_repaired_file_gets_no_more_writes(tmp_path: Path, is_mutant: bool) -> None:
     """The old one writes to the inode that the repair replaced."""
     with mutated(tmp_path, NO_NEW_STREAM if is_mutant else ""), TwoNodes("vmn") as nodes:
-        one, two = nodes.nodes
-        begin(nodes)
+        one, two = begin(nodes)
         with (one.data / "file").open("wb", buffering=0) as file:
             file.write(b"before")
             (two.data / "file").unlink()

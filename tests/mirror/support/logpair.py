@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 from farmd.mirror.activitylog import journal_file
@@ -136,6 +135,12 @@ class LogPair:
         self.primary.do("detach")
         self.primary.do("go-alone")
 
+    def part_in_sync(self) -> None:
+        """Make both copies equal, wait for an empty log, and then lose the peer."""
+        self.fail_back()
+        self.await_empty_log()
+        self.part()
+
     def kill_primary(self) -> None:
         """As a crash of its process."""
         self.primary.kill()
@@ -151,8 +156,6 @@ class LogPair:
         """What the journal says on the disk."""
         return live_journal(self.journal, MIRROR)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.pair.__exit__(kind, error, trace)
+    def __exit__(self, *_: object) -> None:
+        self.pair.__exit__()
         Path(self.journal).unlink(missing_ok=True)

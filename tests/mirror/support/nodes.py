@@ -520,11 +520,19 @@ def mutated(folder: Path, lines: str) -> Iterator[None]:
         yield
 
 
-def begin(nodes: TwoNodes) -> None:
-    """The first node is primary, and both copies are equal."""
+def begin(nodes: TwoNodes) -> tuple[MirrorNode, MirrorNode]:
+    """Promote the first node, and wait until both copies are equal. Returns the primary and the secondary."""
     nodes.one.ctl("promote", "--accept", "first")
     nodes.one.wait_in_sync()
     nodes.two.wait_in_sync()
+    return nodes.nodes
+
+
+def fail_over(primary: MirrorNode, secondary: MirrorNode) -> None:
+    """Kill the primary, and promote the secondary when it has noticed that."""
+    primary.kill()
+    secondary.wait("alone", lambda status: not status["peer"]["connected"])
+    secondary.ctl("promote")
 
 
 def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:

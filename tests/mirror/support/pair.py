@@ -14,7 +14,6 @@ import tempfile
 import time
 from contextlib import suppress
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 from farmd.base.errors import FarmError
@@ -168,9 +167,7 @@ class Pair:
         """Until the copy has everything."""
         self.primary.do("await-acks", timeout_ms=int(DEADLINE_S * 1000))
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.primary.close()
         self.secondary.close()
         # A killed engine leaves a dead mount behind.

@@ -79,46 +79,43 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_pa
     assert commands() == ["module stop m", *give_up, "promote m --accept stale", "module start m"]
 
 
-def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
+async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
     """Its node 1 may well be the server node3."""
 
-    async def story() -> None:
-        told = MagicMock()
-        mirrors = Mirrors(tmp_path, MagicMock(), told)
-        save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
-        (tmp_path / "m" / WANTED).touch()
-        mirrors.subscribe("m", MirrorsModule(("node3", "node2")))
-        process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
-        why = "node 2 is being brought up to date"
-        process.ask.return_value = {"data": FALSE | {"name": "m", "role": "secondary", "why": why}}
-        (problem,) = (await mirrors.show()).problems
-        assert problem["text"] == "mirror m is not in sync: node2 is being brought up to date"
-        assert "node" not in problem
+    told = MagicMock()
+    mirrors = Mirrors(tmp_path, MagicMock(), told)
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+    mirrors.subscribe("m", MirrorsModule(("node3", "node2")))
+    process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
+    why = "node 2 is being brought up to date"
+    process.ask.return_value = {"data": FALSE | {"name": "m", "role": "secondary", "why": why}}
+    (problem,) = (await mirrors.show()).problems
+    assert problem["text"] == "mirror m is not in sync: node2 is being brought up to date"
+    assert "node" not in problem
 
-        peer = {"connected": False, "trouble": "node 2 cannot be reached"}
-        process.ask.return_value["data"] |= {"trouble": peer["trouble"], "peer": peer, "node": 1}
-        (problem,) = (await mirrors.show()).problems
-        assert (problem["text"], problem["node"]) == ("mirror m: node2 cannot be reached", "node2")
+    peer = {"connected": False, "trouble": "node 2 cannot be reached"}
+    process.ask.return_value["data"] |= {"trouble": peer["trouble"], "peer": peer, "node": 1}
+    (problem,) = (await mirrors.show()).problems
+    assert (problem["text"], problem["node"]) == ("mirror m: node2 cannot be reached", "node2")
 
-        process.ask.return_value["data"] |= {"role": "primary", "gate": "alone"}
-        (problem,) = (await mirrors.show()).problems
-        text = "mirror m has only one current copy, so no failover is possible: node2 cannot be reached"
-        assert (problem["severity"], problem["text"], problem["node"]) == ("warning", text, "node2")
+    process.ask.return_value["data"] |= {"role": "primary", "gate": "alone"}
+    (problem,) = (await mirrors.show()).problems
+    text = "mirror m has only one current copy, so no failover is possible: node2 cannot be reached"
+    assert (problem["severity"], problem["text"], problem["node"]) == ("warning", text, "node2")
 
-        process.ask.return_value["data"]["full"] = True  # Programs cannot write, which is worse than a lost secondary.
-        (problem,) = (await mirrors.show()).problems
-        assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
+    process.ask.return_value["data"]["full"] = True  # Programs cannot write, which is worse than a lost secondary.
+    (problem,) = (await mirrors.show()).problems
+    assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
 
-        done = {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}}
-        mirrors._hear("m", done | {"at": utc_text()})
-        assert told.call_args.args[1] == "m: node3 is up to date"
-        assert told.call_args.args[2]["cause"] == "node3"
+    done = {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}}
+    mirrors._hear("m", done | {"at": utc_text()})
+    assert told.call_args.args[1] == "m: node3 is up to date"
+    assert told.call_args.args[2]["cause"] == "node3"
 
-        process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
-        with pytest.raises(Refused, match="node3 has newer data"):
-            await mirrors.command("m", "promote")
-
-    asyncio.run(story())
+    process.ask.side_effect = Refused("promote", "node 1 has newer data", "Start node 1")
+    with pytest.raises(Refused, match="node3 has newer data"):
+        await mirrors.command("m", "promote")
 
 
 @pytest.mark.parametrize(

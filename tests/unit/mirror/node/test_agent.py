@@ -100,30 +100,27 @@ def _agent(folder: Path) -> Agent:
     return Agent(CONFIG, folder, cast(AgentFiles, SimpleNamespace(**none, record=RecordFile(folder / "record"))))
 
 
-def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path: Path) -> None:
+async def test_status_names_a_register_without_room_only_until_there_is_room(tmp_path: Path) -> None:
     RecordFile(tmp_path / "record").close()  # The record gets its room before the disk is full.
     full = patch("farmd.base.files.slots.write_all", side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
     claim = Claim(Generation(0, 0), Generation(1, 1), ClaimReason.ALONE)
     cause = f"its file {tmp_path}/register cannot be written: No space left on device. Make room on its file system"
 
-    async def check() -> None:
-        with full:
-            agent = _agent(tmp_path)
-            await agent._ask_arbiter(ClaimRegister(claim, requested=False))
-            agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node no longer serves", {}))
-            await agent._ask_arbiter(ReadRegister())
-            assert cause in str(_last_failure(agent, connected=False) or "")
+    with full:
+        agent = _agent(tmp_path)
+        await agent._ask_arbiter(ClaimRegister(claim, requested=False))
+        agent.publish_event(PublishEvent(MirrorEventType.STEPPED_DOWN, "this node no longer serves", {}))
         await agent._ask_arbiter(ReadRegister())
-        assert str(_last_failure(agent, connected=False) or "").startswith(
-            "this node no longer serves; make sure that node 2 runs;"
-        )
-        assert "promote the other node" in str(_last_failure(agent, connected=True) or "")
-        with patch("farmd.mirror.protocol.status._newer", return_value="this"):
-            assert "the other node" not in str(_last_failure(agent, connected=True) or ""), "its copy lacks writes"
-        with patch.object(nodestatus, "_peer_may_serve", return_value=True):
-            assert str(_last_failure(agent, connected=True) or "") == "this node no longer serves"
-
-    asyncio.run(check())
+        assert cause in str(_last_failure(agent, connected=False) or "")
+    await agent._ask_arbiter(ReadRegister())
+    assert str(_last_failure(agent, connected=False) or "").startswith(
+        "this node no longer serves; make sure that node 2 runs;"
+    )
+    assert "promote the other node" in str(_last_failure(agent, connected=True) or "")
+    with patch("farmd.mirror.protocol.status._newer", return_value="this"):
+        assert "the other node" not in str(_last_failure(agent, connected=True) or ""), "its copy lacks writes"
+    with patch.object(nodestatus, "_peer_may_serve", return_value=True):
+        assert str(_last_failure(agent, connected=True) or "") == "this node no longer serves"
 
 
 class _Connection(Control):
@@ -148,25 +145,22 @@ class _Connection(Control):
         self.lost = why
 
 
-def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primary(tmp_path: Path) -> None:
+async def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_primary(tmp_path: Path) -> None:
     """farmd takes over a module whose peer does not serve."""
     hello = Hello(
         MIRROR, NodeId(2), Generation(1, 1), (), consistent=True, primary=True, claiming=False, log_usable=True
     )
 
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        following = [asyncio.create_task(agent.peer._run_session(_Connection(*said))) for said in ((), (hello,))]
-        await asyncio.sleep(0)
-        for _ in range(4):  # connected, lost, connected, and the peer's message
-            await agent._step()
-        known = agent.peer.hello
-        agent.peer.drop("cut")
-        assert (known, agent.peer.hello) == (hello, None)
-        for task in following:
-            task.cancel()
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    following = [asyncio.create_task(agent.peer._run_session(_Connection(*said))) for said in ((), (hello,))]
+    await asyncio.sleep(0)
+    for _ in range(4):  # connected, lost, connected, and the peer's message
+        await agent._step()
+    known = agent.peer.hello
+    agent.peer.drop("cut")
+    assert (known, agent.peer.hello) == (hello, None)
+    for task in following:
+        task.cancel()
 
 
 def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
@@ -206,68 +200,59 @@ def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(mes
     assert asyncio.run(check()).startswith("the connection broke (")
 
 
-def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
-    async def check() -> None:
-        line, theirs = await Line.pair("the mirror's data path")
-        with theirs:
-            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
-            asked = asyncio.create_task(child.do("stats"))
-            await asyncio.sleep(0)
-            await child.end()
-            with raises_variant(DATA_PATH_FAILED, verb="stats", cause="its process ended", remedy=SEE_LOG):
-                await asyncio.wait_for(asked, 10)
-
-    asyncio.run(check())
+async def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
+    line, theirs = await Line.pair("the mirror's data path")
+    with theirs:
+        child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
+        asked = asyncio.create_task(child.do("stats"))
+        await asyncio.sleep(0)
+        await child.end()
+        with raises_variant(DATA_PATH_FAILED, verb="stats", cause="its process ended", remedy=SEE_LOG):
+            await asyncio.wait_for(asked, 10)
 
 
 @pytest.mark.parametrize("said", [b"[", b"7", b'{"n": []}', b'{"n": 1, "error": 7}', b'{"event": 7}', b"[" * 9999])
-def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_child_that_talks_nonsense_counts_as_gone(said: bytes, caplog: pytest.LogCaptureFixture) -> None:
     """A peer may have taken it over."""
 
-    async def check() -> None:
-        line, theirs = await Line.pair("the mirror's child process")
-        with theirs:
-            child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
-            heard: list[str] = []
-            child.on_event = lambda event: heard.append(event["type"])
-            asked = asyncio.create_task(child.do("stats"))
-            await asyncio.sleep(0)
-            theirs.sendall(said + b"\n")
-            with raises_variant(DATA_PATH_FAILED, cause="its process ended"):
-                await asyncio.wait_for(asked, 10)
-            assert heard == ["gone"]
-            assert "the mirror's child process" in caplog.text
-            await child.end()
-
-    asyncio.run(check())
+    line, theirs = await Line.pair("the mirror's child process")
+    with theirs:
+        child = ChildProcess(await asyncio.to_thread(subprocess.Popen, ["true"]), line)
+        heard: list[str] = []
+        child.on_event = lambda event: heard.append(event["type"])
+        asked = asyncio.create_task(child.do("stats"))
+        await asyncio.sleep(0)
+        theirs.sendall(said + b"\n")
+        with raises_variant(DATA_PATH_FAILED, cause="its process ended"):
+            await asyncio.wait_for(asked, 10)
+        assert heard == ["gone"]
+        assert "the mirror's child process" in caplog.text
+        await child.end()
 
 
-def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once() -> None:
+async def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_once() -> None:
     def sizes(_: Message, fds: list[int]) -> Message:
         return {"sizes": [os.fstat(fd).st_size for fd in fds]}
 
-    async def check() -> None:
-        line, theirs = await Line.pair("the mirror's data path")
-        listening = asyncio.create_task(line.listen(print))
-        wanted = [[], [0], [], [1, 2], [3], []]
-        with theirs, contextlib.ExitStack() as stack:
-            files = [stack.enter_context(scoped(os.memfd_create("sized"))) for _ in range(4)]
-            for size, fd in enumerate(files):
-                os.ftruncate(fd, size)
-            asked = asyncio.gather(
-                *(line.ask("thaw", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
-            )
-            await asyncio.sleep(0)  # All are sent before the child reads the first.
-            child = ChildLoop(theirs)
-            child._mounting.answer = sizes
-            working = asyncio.create_task(asyncio.to_thread(child.run))
-            try:
-                assert [answer["sizes"] for answer in await asked] == wanted
-            finally:
-                line.close()
-                await asyncio.gather(working, listening)
-
-    asyncio.run(check())
+    line, theirs = await Line.pair("the mirror's data path")
+    listening = asyncio.create_task(line.listen(print))
+    wanted = [[], [0], [], [1, 2], [3], []]
+    with theirs, contextlib.ExitStack() as stack:
+        files = [stack.enter_context(scoped(os.memfd_create("sized"))) for _ in range(4)]
+        for size, fd in enumerate(files):
+            os.ftruncate(fd, size)
+        asked = asyncio.gather(
+            *(line.ask("thaw", *(files[size] for size in each), within_s=30, pad="x" * 20_000) for each in wanted)
+        )
+        await asyncio.sleep(0)  # All are sent before the child reads the first.
+        child = ChildLoop(theirs)
+        child._mounting.answer = sizes
+        working = asyncio.create_task(asyncio.to_thread(child.run))
+        try:
+            assert [answer["sizes"] for answer in await asked] == wanted
+        finally:
+            line.close()
+            await asyncio.gather(working, listening)
 
 
 def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: Path) -> None:
@@ -306,21 +291,18 @@ def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
     assert events == [CheckpointEnded(1)]
 
 
-def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
+async def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None:
     """After an upgrade of the package the old ones are gone, and the child may be the next primary's data path."""
 
-    async def check() -> None:
-        child = await ChildProcess.start()
-        try:
-            with raises_variant(DATA_PATH_FAILED, verb="thaw", cause=repr(ValueError("nothing is mounted"))):
-                await child.do("thaw")
-            loaded = await asyncio.to_thread(Path(f"/proc/{child.pid}/maps").read_text)
-        finally:
-            await child.end()
-        assert "/_mirrorfs." in loaded
-        assert "/_checksum." in loaded
-
-    asyncio.run(check())
+    child = await ChildProcess.start()
+    try:
+        with raises_variant(DATA_PATH_FAILED, verb="thaw", cause=repr(ValueError("nothing is mounted"))):
+            await child.do("thaw")
+        loaded = await asyncio.to_thread(Path(f"/proc/{child.pid}/maps").read_text)
+    finally:
+        await child.end()
+    assert "/_mirrorfs." in loaded
+    assert "/_checksum." in loaded
 
 
 @pytest.mark.parametrize("is_complete", [False, True])
@@ -416,232 +398,192 @@ def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Path) -> 
     assert asyncio.run(run()) == [ClaimAnswered(claim.claim, denied)]
 
 
-def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
+async def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
     monkeypatch.setattr("farmd.mirror.node.arbitration.questions._CLAIM_DELAY_S", 0.2)
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), requested=False)
 
-    async def run() -> None:
-        primary, peer = _agent(tmp_path), _agent(tmp_path)
-        arbiter = AsyncMock()
-        primary.arbiter = cast(Arbiter, arbiter)
-        peer.peer.control = connection = _Connection()
-        await AgentCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
-        assert connection.lost
-        (said,) = connection.said
-        primary.peer.handlers[said[MESSAGE_NAME]](said)
-        asked = asyncio.create_task(primary.questions.ask(claim))
-        await asyncio.sleep(0.1)
-        arbiter.claim.assert_not_called()
-        await asked
-        arbiter.claim.assert_called_once()
-        primary.peer.handlers[said[MESSAGE_NAME]](said)
-        primary.post(PeerConnected(0))  # It is back.
-        for _ in range(2):
-            await primary._step()
-        async with asyncio.timeout(0.1):
-            await primary.questions.ask(claim)
-
-    asyncio.run(run())
+    primary, peer = _agent(tmp_path), _agent(tmp_path)
+    arbiter = AsyncMock()
+    primary.arbiter = cast(Arbiter, arbiter)
+    peer.peer.control = connection = _Connection()
+    await AgentCalls(peer).answer("order", {"verb": "peer-gone", "body": {}})
+    assert connection.lost
+    (said,) = connection.said
+    primary.peer.handlers[said[MESSAGE_NAME]](said)
+    asked = asyncio.create_task(primary.questions.ask(claim))
+    await asyncio.sleep(0.1)
+    arbiter.claim.assert_not_called()
+    await asked
+    arbiter.claim.assert_called_once()
+    primary.peer.handlers[said[MESSAGE_NAME]](said)
+    primary.post(PeerConnected(0))  # It is back.
+    for _ in range(2):
+        await primary._step()
+    async with asyncio.timeout(0.1):
+        await primary.questions.ask(claim)
 
 
 @pytest.mark.parametrize(("epoch", "holder", "is_replaced"), [(1, 2, True), (1, 1, False), (0, 2, False)])
-def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
+async def test_a_node_hangs_up_when_the_register_says_that_its_peer_has_taken_over(
     tmp_path: Path, epoch: int, holder: int, is_replaced: bool
 ) -> None:
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        register = Register(Generation(epoch, 7), NodeId(holder))
-        agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
-        assert await AgentCalls(agent).answer("is-replaced", {"by_register": True}) == {"data": is_replaced}
-        agent.core._state.phase = MirrorPhase.PRIMARY
-        agent.peer.control = connection = _Connection()
-        assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": is_replaced}
-        assert bool(connection.lost) == is_replaced
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    register = Register(Generation(epoch, 7), NodeId(holder))
+    agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+    assert await AgentCalls(agent).answer("is-replaced", {"by_register": True}) == {"data": is_replaced}
+    agent.core._state.phase = MirrorPhase.PRIMARY
+    agent.peer.control = connection = _Connection()
+    assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": is_replaced}
+    assert bool(connection.lost) == is_replaced
 
 
-def test_a_node_that_follows_the_new_primary_says_that_it_is_replaced_and_stays_connected(tmp_path: Path) -> None:
+async def test_a_node_that_follows_the_new_primary_says_that_it_is_replaced_and_stays_connected(tmp_path: Path) -> None:
     """Else a farmd that wakes takes the clients back for an application that has lost its files."""
 
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        agent.core._state.phase = MirrorPhase.SECONDARY
-        register = Register(agent.core.record.generation, NodeId(2))
-        agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
-        agent.peer.control = connection = _Connection()
-        assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": True}
-        assert not connection.lost
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    agent.core._state.phase = MirrorPhase.SECONDARY
+    register = Register(agent.core.record.generation, NodeId(2))
+    agent.arbiter = cast(Arbiter, SimpleNamespace(read=AsyncMock(return_value=register)))
+    agent.peer.control = connection = _Connection()
+    assert await AgentCalls(agent).answer("is-replaced", {}) == {"data": True}
+    assert not connection.lost
 
 
-def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        (tmp_path / RECEIVER_FOLDER).mkdir()
-        agent.journal.clear()
-        assert agent.journal.recover(is_new=False)
-        dead = SimpleNamespace(do=AsyncMock(side_effect=KernelError("the data path", "it has ended", "Wait")))
-        agent.primary._child, agent.primary._mounted = cast(ChildProcess, dead), True
-        await agent._carry_out(MarkEverything())
-        assert not agent.journal.recover(is_new=False)
-
-    asyncio.run(check())
+async def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_told_so(tmp_path: Path) -> None:
+    agent = _agent(tmp_path)
+    (tmp_path / RECEIVER_FOLDER).mkdir()
+    agent.journal.clear()
+    assert agent.journal.recover(is_new=False)
+    dead = SimpleNamespace(do=AsyncMock(side_effect=KernelError("the data path", "it has ended", "Wait")))
+    agent.primary._child, agent.primary._mounted = cast(ChildProcess, dead), True
+    await agent._carry_out(MarkEverything())
+    assert not agent.journal.recover(is_new=False)
 
 
-def test_everything_is_compared_after_a_restore_that_fails_half_way(
+async def test_everything_is_compared_after_a_restore_that_fails_half_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=SNAPSHOT_GONE.error(cause="no room")))
 
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        (tmp_path / RECEIVER_FOLDER).mkdir()
-        agent.journal.clear()
-        with raises_variant(SNAPSHOT_GONE):
-            await agent.restore_snapshot()
-        assert journal_file.load(agent.journal.path, MIRROR).everything
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    (tmp_path / RECEIVER_FOLDER).mkdir()
+    agent.journal.clear()
+    with raises_variant(SNAPSHOT_GONE):
+        await agent.restore_snapshot()
+    assert journal_file.load(agent.journal.path, MIRROR).everything
 
 
-def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
+async def test_no_comparison_begins_while_a_resync_goes_on(tmp_path: Path) -> None:
     """It would take the place of the resync, and nobody would throttle that any more, or see its progress."""
 
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        agent.resync.running = resync = RunningWork("resync")
-        with raises_variant(COMPARISON_RUNNING, running="resync"):
-            await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
-        assert agent.resync.running is resync
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    agent.resync.running = resync = RunningWork("resync")
+    with raises_variant(COMPARISON_RUNNING, running="resync"):
+        await agent.comparisons.begin(PassMode.DIFF, 1.0, connected=True)
+    assert agent.resync.running is resync
 
 
-def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> None:
-    async def story() -> None:
-        save(tmp_path, replace(CONFIG, arbiter="file:/new"))
-        agent = _agent(tmp_path)
-        agent.config = replace(CONFIG, arbiter="file:/lost")
-        whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), consistent=True)
-        agent.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
-        agent.core.handle(0, Recovered(True))
-        agent.core.handle(0, Requested(Promote()))
-        assert agent.core.phase is MirrorPhase.CLAIMING
-        await AddressMonitor(agent, tmp_path)._poll()
-        assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
-
-    asyncio.run(story())
+async def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Path) -> None:
+    save(tmp_path, replace(CONFIG, arbiter="file:/new"))
+    agent = _agent(tmp_path)
+    agent.config = replace(CONFIG, arbiter="file:/lost")
+    whole = MirrorRecord(MIRROR, NodeId(1), generation=Generation(1, 11), consistent=True)
+    agent.core = MirrorCore(MirrorSettings(MIRROR, NodeId(1), NodeId(2)), whole, lambda: 5)
+    agent.core.handle(0, Recovered(True))
+    agent.core.handle(0, Requested(Promote()))
+    assert agent.core.phase is MirrorPhase.CLAIMING
+    await AddressMonitor(agent, tmp_path)._poll()
+    assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
 
-def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_path: Path) -> None:
-    async def story() -> None:
-        (tmp_path / "mirror.toml").write_text("arbiter =")
-        agent, arbiter = _agent(tmp_path), AsyncMock()
-        arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
-        agent.arbiter, agent.peer.control = cast(Arbiter, arbiter), _Connection()
-        await AddressMonitor(agent, tmp_path)._poll()
-        arbiter.read.assert_called_once()
-
-    asyncio.run(story())
+async def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_path: Path) -> None:
+    (tmp_path / "mirror.toml").write_text("arbiter =")
+    agent, arbiter = _agent(tmp_path), AsyncMock()
+    arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
+    agent.arbiter, agent.peer.control = cast(Arbiter, arbiter), _Connection()
+    await AddressMonitor(agent, tmp_path)._poll()
+    arbiter.read.assert_called_once()
 
 
-def test_the_owner_hears_that_a_child_is_gone_before_an_order_to_it_fails() -> None:
+async def test_the_owner_hears_that_a_child_is_gone_before_an_order_to_it_fails() -> None:
     """Otherwise: 1. `promote` finds the data path dead. 2. The core still is primary, and answers "done"."""
 
-    async def scene() -> None:
-        child, events = await ChildProcess.start(), list[str]()
-        child.on_event = lambda event: events.append(event["type"])
-        os.kill(child.pid, signal.SIGKILL)
-        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222 - the loop must not see the end yet
-        try:
-            with pytest.raises(KernelError):
-                await child.do("stats")
-            assert events == ["gone"]
-        finally:
-            await child.end()
-
-    asyncio.run(scene())
+    child, events = await ChildProcess.start(), list[str]()
+    child.on_event = lambda event: events.append(event["type"])
+    os.kill(child.pid, signal.SIGKILL)
+    os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)  # noqa: ASYNC222 - the loop must not see the end yet
+    try:
+        with pytest.raises(KernelError):
+            await child.do("stats")
+        assert events == ["gone"]
+    finally:
+        await child.end()
 
 
-def test_a_failed_mount_is_the_answer_only_to_the_promotion(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_mount_is_the_answer_only_to_the_promotion(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     error = KernelError("the mount", "it failed", "See the log")
     monkeypatch.setattr(PrimarySide, "mount", AsyncMock(side_effect=error))
 
-    async def check() -> None:
-        agent, orders = _agent(tmp_path), list[MirrorRequest]((Promote(), GiveUp(), Stop()))
-        answers = asyncio.gather(*(agent.submit(order, 30) for order in orders), return_exceptions=True)
-        await asyncio.sleep(0)
-        await agent._carry_out_all([StartServing(), *map(RequestDone, orders)])
-        assert await answers == [error, None, None]
-
-    asyncio.run(check())
+    agent, orders = _agent(tmp_path), list[MirrorRequest]((Promote(), GiveUp(), Stop()))
+    answers = asyncio.gather(*(agent.submit(order, 30) for order in orders), return_exceptions=True)
+    await asyncio.sleep(0)
+    await agent._carry_out_all([StartServing(), *map(RequestDone, orders)])
+    assert await answers == [error, None, None]
 
 
-def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
+async def test_an_arbiter_that_cannot_be_made_is_not_named_to_the_peer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the peer would ask the new arbiter and this node the old one, and both could be promoted."""
 
-    async def story() -> None:
-        save(tmp_path, replace(CONFIG, arbiter="file:/new"))
-        agent = _agent(tmp_path)
-        agent.config = replace(CONFIG, arbiter="file:/old")
-        agent.core.handle(0, Recovered(True))
-        watch = AddressMonitor(agent, tmp_path)
-        with monkeypatch.context() as broken:
-            broken.setattr(
-                "farmd.mirror.node.arbitration.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", ""))
-            )
-            await watch._poll()
-        assert (agent.config.arbiter, ARBITER_NOT_CHANGED.matches(agent.failure)) == ("file:/old", True)
+    save(tmp_path, replace(CONFIG, arbiter="file:/new"))
+    agent = _agent(tmp_path)
+    agent.config = replace(CONFIG, arbiter="file:/old")
+    agent.core.handle(0, Recovered(True))
+    watch = AddressMonitor(agent, tmp_path)
+    with monkeypatch.context() as broken:
+        broken.setattr(
+            "farmd.mirror.node.arbitration.arbiters.make", Mock(side_effect=Refused("its key", "unreadable", ""))
+        )
         await watch._poll()
-        assert (agent.config.arbiter, agent.failure) == ("file:/new", None)
+    assert (agent.config.arbiter, ARBITER_NOT_CHANGED.matches(agent.failure)) == ("file:/old", True)
+    await watch._poll()
+    assert (agent.config.arbiter, agent.failure) == ("file:/new", None)
 
-    asyncio.run(story())
 
-
-def test_a_resync_that_is_cancelled_while_it_attaches_is_ended_and_detached(tmp_path: Path) -> None:
+async def test_a_resync_that_is_cancelled_while_it_attaches_is_ended_and_detached(tmp_path: Path) -> None:
     """Otherwise the data path would keep a stream to a lost peer, refuse to go on alone, and suspend I/O for good."""
 
-    async def story() -> None:
-        primary, child = _agent(tmp_path).primary, AsyncMock()
-        child.do.side_effect = [asyncio.CancelledError(), {}, {}]
-        primary._child, primary._mounted = child, True
-        with socket.socket() as sock, pytest.raises(asyncio.CancelledError):
-            await primary.resync_from_log(sock, sock, 1, 1, 0)
-        await primary.detach()
-        assert [call.args[0] for call in child.do.call_args_list] == ["resync", "end-resync", "detach"]
-
-    asyncio.run(story())
+    primary, child = _agent(tmp_path).primary, AsyncMock()
+    child.do.side_effect = [asyncio.CancelledError(), {}, {}]
+    primary._child, primary._mounted = child, True
+    with socket.socket() as sock, pytest.raises(asyncio.CancelledError):
+        await primary.resync_from_log(sock, sock, 1, 1, 0)
+    await primary.detach()
+    assert [call.args[0] for call in child.do.call_args_list] == ["resync", "end-resync", "detach"]
 
 
-def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(tmp_path: Path) -> None:
-    async def story() -> None:
-        agent = _agent(tmp_path)
-        with pytest.raises(FarmError):
-            await agent.comparisons.begin(PassMode.VERIFY, 0.01, connected=True)
-        agent.comparisons.verify(Verify(1, False))
-        assert agent.comparisons.job is None
-
-    asyncio.run(story())
+async def test_a_verify_that_the_core_allows_after_its_order_timed_out_does_not_begin(tmp_path: Path) -> None:
+    agent = _agent(tmp_path)
+    with pytest.raises(FarmError):
+        await agent.comparisons.begin(PassMode.VERIFY, 0.01, connected=True)
+    agent.comparisons.verify(Verify(1, False))
+    assert agent.comparisons.job is None
 
 
-def test_a_target_whose_file_system_is_read_only_tells_of_no_progress(
+async def test_a_target_whose_file_system_is_read_only_tells_of_no_progress(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "it is read-only")
 
-    async def story() -> None:
-        agent = _agent(tmp_path)
-        target = replace(agent.core.status(), phase=MirrorPhase.TARGET, connected=True)
-        assert "until its file system is repaired" in _why(agent, target).text
-
-    asyncio.run(story())
+    agent = _agent(tmp_path)
+    target = replace(agent.core.status(), phase=MirrorPhase.TARGET, connected=True)
+    assert "until its file system is repaired" in _why(agent, target).text
 
 
 _COUNTERS = {"errors": 0, "files_changing": 0, "bytes_differing": 0, "files_differing": 0}
@@ -650,45 +592,42 @@ _UNREADABLE = (_COUNTERS | {"errors": 1}, [Difference(DifferenceKind.UNREADABLE,
 
 
 @pytest.mark.parametrize("ends_by", ["verify", "repair", "resync"])
-def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
+async def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_by: str
 ) -> None:
     """Both said only "in sync", and a failover went to the rotten copy."""
     monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "")
 
-    async def story() -> None:
-        primary, secondary = _agent(tmp_path), _agent(tmp_path)
-        monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[MESSAGE_NAME]](said))
+    primary, secondary = _agent(tmp_path), _agent(tmp_path)
+    monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[MESSAGE_NAME]](said))
 
-        async def verify(outcome: object, *, repair: bool = False) -> None:
-            monkeypatch.setattr(primary.comparisons, "_find_differences", AsyncMock(return_value=outcome))
-            await primary.comparisons._verify(Verify(1, repair))
+    async def verify(outcome: object, *, repair: bool = False) -> None:
+        monkeypatch.setattr(primary.comparisons, "_find_differences", AsyncMock(return_value=outcome))
+        await primary.comparisons._verify(Verify(1, repair))
 
-        def shown(*, in_sync: bool = True) -> str:
-            here, there = (_findings(each, in_sync=in_sync, connected=True) for each in (primary, secondary))
-            assert here == there
-            assert here["has_disk_trouble"] == bool(here["trouble"])
-            return str(here["trouble"])
+    def shown(*, in_sync: bool = True) -> str:
+        here, there = (_findings(each, in_sync=in_sync, connected=True) for each in (primary, secondary))
+        assert here == there
+        assert here["has_disk_trouble"] == bool(here["trouble"])
+        return str(here["trouble"])
 
-        await verify(_UNREADABLE, repair=True)
-        assert "Do not resync from node 1" in shown()
-        (tmp_path / RECEIVER_FOLDER).mkdir()
-        (memo := tmp_path / RECEIVER_FOLDER / "checksum").touch()
-        await verify(_DIFFERS)
-        assert not memo.exists()
-        assert "cannot know which copy is right: save both versions of these files outside" in shown()
-        primary.failure = secondary.failure = ARBITER_FAILED(cause="it failed")
-        assert shown(in_sync=False) == "it failed. Also, the last verify found 1 difference"
-        primary.failure = secondary.failure = None
-        if ends_by == "resync":
-            monkeypatch.setattr(primary.resync, "run_pass", AsyncMock(return_value=(_COUNTERS, [])))
-            monkeypatch.setattr(primary.resync, "attach_stream", AsyncMock())
-            await primary.resync.run(AsyncMock(), 1)
-        else:
-            await verify(_DIFFERS if ends_by == "repair" else (_COUNTERS, []), repair=ends_by == "repair")
-        assert not shown()
-
-    asyncio.run(story())
+    await verify(_UNREADABLE, repair=True)
+    assert "Do not resync from node 1" in shown()
+    (tmp_path / RECEIVER_FOLDER).mkdir()
+    (memo := tmp_path / RECEIVER_FOLDER / "checksum").touch()
+    await verify(_DIFFERS)
+    assert not memo.exists()
+    assert "cannot know which copy is right: save both versions of these files outside" in shown()
+    primary.failure = secondary.failure = ARBITER_FAILED(cause="it failed")
+    assert shown(in_sync=False) == "it failed. Also, the last verify found 1 difference"
+    primary.failure = secondary.failure = None
+    if ends_by == "resync":
+        monkeypatch.setattr(primary.resync, "run_pass", AsyncMock(return_value=(_COUNTERS, [])))
+        monkeypatch.setattr(primary.resync, "attach_stream", AsyncMock())
+        await primary.resync.run(AsyncMock(), 1)
+    else:
+        await verify(_DIFFERS if ends_by == "repair" else (_COUNTERS, []), repair=ends_by == "repair")
+    assert not shown()
 
 
 @pytest.mark.parametrize("path", [b"table", b"only/there"])
@@ -720,17 +659,14 @@ def test_a_verify_that_cannot_look_again_keeps_what_it_found(
         asyncio.run(story(root))
 
 
-def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
+async def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
-        resync = _agent(tmp_path).resync
-        monkeypatch.setattr(resync, "run_pass", AsyncMock(return_value=_UNREADABLE))
-        with raises_variant(SOURCE_UNREADABLE, mirror=CONFIG.name) as caught:
-            await resync.run(AsyncMock(), 1)
-        assert Path(caught.value.values["path"]).name == "table"
-
-    asyncio.run(story())
+    resync = _agent(tmp_path).resync
+    monkeypatch.setattr(resync, "run_pass", AsyncMock(return_value=_UNREADABLE))
+    with raises_variant(SOURCE_UNREADABLE, mirror=CONFIG.name) as caught:
+        await resync.run(AsyncMock(), 1)
+    assert Path(caught.value.values["path"]).name == "table"
 
 
 def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze(
@@ -785,60 +721,53 @@ def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
 
 @pytest.mark.root
 @pytest.mark.long
-def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_long_freeze_is_not_taken_for_a_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.mirror.node.local.child.DeadlockMonitor.poll", lambda _: 100)
 
-    async def story() -> None:
-        primary, child = _agent(tmp_path).primary, await ChildProcess.start()
-        monkeypatch.setattr(child, "do", AsyncMock())
-        primary._child, primary._mounted, child.deadlock_s = child, True, 60
-        try:
-            await primary.freeze()
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(child._reaped.wait(), 1.5)
-            await primary.thaw()
-            await asyncio.wait_for(child._reaped.wait(), 30)
-        finally:
-            await child.end()
-
-    asyncio.run(story())
+    primary, child = _agent(tmp_path).primary, await ChildProcess.start()
+    monkeypatch.setattr(child, "do", AsyncMock())
+    primary._child, primary._mounted, child.deadlock_s = child, True, 60
+    try:
+        await primary.freeze()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(child._reaped.wait(), 1.5)
+        await primary.thaw()
+        await asyncio.wait_for(child._reaped.wait(), 30)
+    finally:
+        await child.end()
 
 
-def test_only_the_first_mount_takes_everything_for_the_mark_of_unsynced_data(
+async def test_only_the_first_mount_takes_everything_for_the_mark_of_unsynced_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The sync after a promotion fails. The data path writes a real "everything", and the next mount must keep that."""
 
-    async def story() -> None:
-        agent, child = _agent(tmp_path), AsyncMock()
-        monkeypatch.setattr(agent.primary, "_take_child", AsyncMock(return_value=child))
-        monkeypatch.setattr(agent.journal, "sync", sync := Mock(side_effect=OSError(errno.EIO, "failed")))
-        agent.journal.clear()
-        agent.journal.mark_unsynced_data()
-        for is_temporary in (True, False):
-            await agent._mount()
-            assert child.do.call_args.kwargs["log"]["logs_unsynced"] == is_temporary
-            await agent._tasks.wait()
-            await agent.primary.mark_everything()
-        sync.assert_called_once()
-
-    asyncio.run(story())
+    agent, child = _agent(tmp_path), AsyncMock()
+    monkeypatch.setattr(agent.primary, "_take_child", AsyncMock(return_value=child))
+    monkeypatch.setattr(agent.journal, "sync", sync := Mock(side_effect=OSError(errno.EIO, "failed")))
+    agent.journal.clear()
+    agent.journal.mark_unsynced_data()
+    for is_temporary in (True, False):
+        await agent._mount()
+        assert child.do.call_args.kwargs["log"]["logs_unsynced"] == is_temporary
+        await agent._tasks.wait()
+        await agent.primary.mark_everything()
+    sync.assert_called_once()
 
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOMEM, "no memory"), RuntimeError("can't start new thread")])
-def test_a_spare_child_that_failed_to_start_is_replaced(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+async def test_a_spare_child_that_failed_to_start_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
     child = Mock(is_gone=False)
     monkeypatch.setattr(ChildProcess, "start", AsyncMock(side_effect=[error, child, error, error, error]))
 
-    async def story() -> None:
-        spare = SpareChild()
-        spare.prepare()
-        assert await spare.take() is child
-        with raises_variant(DATA_PATH_NOT_STARTED):
-            await spare.take()
-        await spare.end()
-
-    asyncio.run(story())
+    spare = SpareChild()
+    spare.prepare()
+    assert await spare.take() is child
+    with raises_variant(DATA_PATH_NOT_STARTED):
+        await spare.take()
+    await spare.end()
 
 
 def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
@@ -853,74 +782,61 @@ def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
         asyncio.run(story(listener.getsockname()[1]))
 
 
-def test_a_secondary_goes_on_watching_its_covers_after_an_error(
+async def test_a_secondary_goes_on_watching_its_covers_after_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks = Mock(side_effect=[OSError(errno.EMFILE, "too many"), asyncio.CancelledError()])
     monkeypatch.setattr("farmd.mirror.datapath.covers.renew_writable_covers", looks)
     monkeypatch.setattr("farmd.mirror.node.agent._WATCH_S", 0)
 
-    async def story() -> None:
-        with pytest.raises(asyncio.CancelledError):
-            await _agent(tmp_path)._watch_directories()
-
-    asyncio.run(story())
+    with pytest.raises(asyncio.CancelledError):
+        await _agent(tmp_path)._watch_directories()
 
 
-def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
-    async def story() -> None:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
-        agent = _agent(tmp_path)
-        agent.config = agent.peer.config = replace(CONFIG, listen=f"127.0.0.1:{port}")
-        agent.peer.listen()
-        save(tmp_path, replace(CONFIG, listen=f"127.0.0.2:{port}"))
-        await AddressMonitor(agent, tmp_path)._poll()
-        (await asyncio.open_connection("127.0.0.2", port))[1].close()
-        with pytest.raises(ConnectionRefusedError):
-            await asyncio.open_connection("127.0.0.1", port)
-        await agent.peer.close()
-
-    asyncio.run(story())
+async def test_an_agent_follows_its_server_to_a_new_address(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    agent = _agent(tmp_path)
+    agent.config = agent.peer.config = replace(CONFIG, listen=f"127.0.0.1:{port}")
+    agent.peer.listen()
+    save(tmp_path, replace(CONFIG, listen=f"127.0.0.2:{port}"))
+    await AddressMonitor(agent, tmp_path)._poll()
+    (await asyncio.open_connection("127.0.0.2", port))[1].close()
+    with pytest.raises(ConnectionRefusedError):
+        await asyncio.open_connection("127.0.0.1", port)
+    await agent.peer.close()
 
 
-def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come(tmp_path: Path) -> None:
-    async def run() -> None:
-        agent = _agent(tmp_path)
-        agent.core._state.phase = MirrorPhase.PRIMARY
-        unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Fix it"))
-        with patch.object(agent.failover, "refuse_swap", unfit), pytest.raises(Refused):
-            await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", NO_OPTIONS)
-
-    asyncio.run(run())
+async def test_a_swap_is_checked_also_if_the_resync_ends_only_after_the_order_has_come(tmp_path: Path) -> None:
+    agent = _agent(tmp_path)
+    agent.core._state.phase = MirrorPhase.PRIMARY
+    unfit = AsyncMock(side_effect=Refused("swap", "the peer cannot write", "Fix it"))
+    with patch.object(agent.failover, "refuse_swap", unfit), pytest.raises(Refused):
+        await AgentCalls(agent)._refuse_if_nobody_would_serve("swap", NO_OPTIONS)
 
 
 @pytest.mark.parametrize(("code", "waits"), [(errno.EPIPE, True), (errno.ECONNRESET, False)])
-def test_a_primary_waits_for_last_messages_only_if_its_peer_closed_the_stream(code: int, waits: bool) -> None:
-    async def run() -> None:
-        peer = MirrorPeer(CONFIG, None, Mock())
-        peer.control = connection = _Connection()
-        peer.on_stream_end(code, "any text")
-        assert (connection.lost is None) == waits
-
-    asyncio.run(run())
+async def test_a_primary_waits_for_last_messages_only_if_its_peer_closed_the_stream(code: int, waits: bool) -> None:
+    peer = MirrorPeer(CONFIG, None, Mock())
+    peer.control = connection = _Connection()
+    peer.on_stream_end(code, "any text")
+    assert (connection.lost is None) == waits
 
 
-def test_status_says_that_files_are_copied_into_the_image(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_status_says_that_files_are_copied_into_the_image(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     may_end = threading.Event()
     monkeypatch.setattr("farmd.mirror.node.calls.pack", lambda *_: may_end.wait(10))
     monkeypatch.setattr("farmd.mirror.node.calls.agent_status", AsyncMock(return_value={"why": "it is new"}))
 
-    async def run() -> None:
-        calls = AgentCalls(_agent(tmp_path))
-        with patch("farmd.mirror.node.calls._PACK_S", 0), raises_variant(STILL_PACKING):
-            await calls._pack()
-        assert "being copied into the image" in (await calls.answer("status", {}))["data"]["why"]
-        may_end.set()
+    calls = AgentCalls(_agent(tmp_path))
+    with patch("farmd.mirror.node.calls._PACK_S", 0), raises_variant(STILL_PACKING):
         await calls._pack()
-        assert (await calls.answer("status", {}))["data"]["why"] == "it is new"
-
-    asyncio.run(run())
+    assert "being copied into the image" in (await calls.answer("status", {}))["data"]["why"]
+    may_end.set()
+    await calls._pack()
+    assert (await calls.answer("status", {}))["data"]["why"] == "it is new"
 
 
 def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Path) -> None:
@@ -938,7 +854,7 @@ def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Pat
 
 
 @pytest.mark.parametrize("verb", ["swap", "demote", "stop", "promote"])
-def test_only_an_automatic_order_begins_after_its_callers_time(
+async def test_only_an_automatic_order_begins_after_its_callers_time(
     verb: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("farmd.mirror.node.calls.REQUEST_S", 0)
@@ -947,26 +863,20 @@ def test_only_an_automatic_order_begins_after_its_callers_time(
     monkeypatch.setattr(AgentCalls, "_prepared", AsyncMock(return_value=Promote()))
     monkeypatch.setattr(Agent, "submit", submit := AsyncMock())
 
-    async def run() -> None:
-        calls = AgentCalls(_agent(tmp_path))
-        with raises_variant(PREPARATION_TIMED_OUT if verb == "promote" else SEARCH_TIMED_OUT):
-            await calls.answer("order", {"verb": verb, "body": {}})
-        assert submit.call_count == 0
-        await calls.answer("order", {"verb": "promote", "body": {"by_itself": True}})
-        await calls._hand_over(force=False)
-        assert submit.call_count == 2
-
-    asyncio.run(run())
+    calls = AgentCalls(_agent(tmp_path))
+    with raises_variant(PREPARATION_TIMED_OUT if verb == "promote" else SEARCH_TIMED_OUT):
+        await calls.answer("order", {"verb": verb, "body": {}})
+    assert submit.call_count == 0
+    await calls.answer("order", {"verb": "promote", "body": {"by_itself": True}})
+    await calls._hand_over(force=False)
+    assert submit.call_count == 2
 
 
-def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(tmp_path: Path) -> None:
-    async def run() -> None:
-        agent = _agent(tmp_path)
-        with patch("farmd.mirror.node.monitors.programs._NAMING_S", 0):
-            await agent._warn_of_cut_off()
-        assert "programs may still use" in agent.events[-1]["text"]
-
-    asyncio.run(run())
+async def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(tmp_path: Path) -> None:
+    agent = _agent(tmp_path)
+    with patch("farmd.mirror.node.monitors.programs._NAMING_S", 0):
+        await agent._warn_of_cut_off()
+    assert "programs may still use" in agent.events[-1]["text"]
 
 
 def test_giving_up_a_copy_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
