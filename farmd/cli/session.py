@@ -176,7 +176,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
 
 def _lacks_module(error: NotFound) -> bool:
+    from farmd.compat.sentences import is_missing_module
     from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-    from farmd.findings.legacy import is_missing_module
 
     return NO_SUCH_MODULE.matches(error) or is_missing_module(error)

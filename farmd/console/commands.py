@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from farmd.base.errors import FarmError
+from farmd.compat.sentences import remedy_of
 from farmd.console.seen import Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
@@ -25,7 +26,6 @@ from farmd.findings.catalogue.console import (
 from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
 from farmd.findings.fates import takes_over
 from farmd.findings.finding import reworded
-from farmd.findings.legacy import remedy_of
 from farmd.model.answers import MemberData, PredictionData
 from farmd.model.nodes import MAX_WEIGHT, SILENT, MemberChange, Role
 

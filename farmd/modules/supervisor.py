@@ -18,9 +18,9 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
+from farmd.compat.sentences import has_failed_too_often
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
-from farmd.findings.legacy import has_failed_too_often
 from farmd.host.cgroups import ControlGroup
 from farmd.model.events import ModuleEventType
 from farmd.model.resources import ResourceState

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.compat.sentences import is_confirmation, kept_by_undo
 from farmd.findings.catalogue.operations import (
     RELOAD_NOT_ACCEPTED,
     RELOAD_TIMED_OUT,
@@ -22,7 +23,6 @@ from farmd.findings.catalogue.operations import (
     VOTERS_LATE,
 )
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
-from farmd.findings.legacy import is_confirmation, kept_by_undo
 from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
+from farmd.compat.sentences import departing_node
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
-from farmd.findings.legacy import departing_node
 from farmd.model.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY

@@ -14,9 +14,9 @@ from typing import Annotated, Any, Self
 from farmd.base.net.codec import FLAT, ROW, WireForm
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
+from farmd.compat.sentences import engine_warning
 from farmd.findings.catalogue.engine import ENGINE_KINDS
 from farmd.findings.finding import Finding
-from farmd.findings.legacy import engine_warning
 from farmd.model.buckets import PLANE_BYTES, plane_bytes
 from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
 from farmd.model.planes import Planes

@@ -15,6 +15,7 @@ from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_third_vote
 from farmd.cluster.protocol.values.requests import Depart, Leave
+from farmd.compat.sentences import is_unreachable_gateway
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
@@ -26,7 +27,6 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
 from farmd.findings.finding import Finding, event_of
-from farmd.findings.legacy import is_unreachable_gateway
 from farmd.model.events import EventType
 from farmd.model.nodes import MemberState
 from farmd.model.view import View

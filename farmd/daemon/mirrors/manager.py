@@ -26,6 +26,7 @@ from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
 from farmd.compat.mirror_agent import FirstAgent
+from farmd.compat.sentences import agents_advice, has_own_failure, removal_outcome
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors.status import (
@@ -55,7 +56,6 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MIRROR,
 )
 from farmd.findings.finding import Finding, Severity, reworded
-from farmd.findings.legacy import agents_advice, has_own_failure, removal_outcome
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.agent_calls import (
     NO_OPTIONS,

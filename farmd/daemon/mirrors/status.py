@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.compat.sentences import promotion_advice
 from farmd.config.farm.values import Member
 from farmd.config.mirror.reader import MirrorConfig, address, load, load_or_recall
 from farmd.findings.catalogue.host import START_FAILED
@@ -35,7 +36,6 @@ from farmd.findings.catalogue.mirrors import (
     UNGUARDED_DIRECTORY,
 )
 from farmd.findings.finding import Finding, Severity
-from farmd.findings.legacy import promotion_advice
 from farmd.mirror.datapath.covers import uncovered
 from farmd.model.agent_status import AgentStatus, PromotionAdvice
 

@@ -15,6 +15,7 @@ from farmd.base.net.codec import to_json
 from farmd.base.phrases import counted, listed
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
+from farmd.compat.sentences import is_about_image
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
@@ -61,7 +62,6 @@ from farmd.findings.catalogue.module_commands import (
 from farmd.findings.catalogue.modules import STANDBY_STOPPED
 from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
-from farmd.findings.legacy import is_about_image
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
 from farmd.mirror.datapath.covers import backing

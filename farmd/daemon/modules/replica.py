@@ -6,9 +6,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.base.errors import FarmError
+from farmd.compat.sentences import remedy_of
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
-from farmd.findings.legacy import remedy_of
 from farmd.model.agent_status import AgentStatus
 from farmd.modules.machine import WaitReason
 from farmd.modules.takeover import CopyRole, CopySeen

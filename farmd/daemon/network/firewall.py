@@ -30,6 +30,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
+from farmd.compat.sentences import closed_port
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
@@ -39,7 +40,6 @@ from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.api import NOT_A_PORT_RANGE
 from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED, PORT_REJECTS, PORT_UNTESTED
 from farmd.findings.finding import Finding
-from farmd.findings.legacy import closed_port
 from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener

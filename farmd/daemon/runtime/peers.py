@@ -24,6 +24,7 @@ from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
 from farmd.base.net.httpd import read_bytes
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
+from farmd.compat.sentences import is_unknown_field
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
@@ -38,7 +39,6 @@ from farmd.findings.catalogue.api import (
     PEER_TOO_OLD,
 )
 from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
-from farmd.findings.legacy import is_unknown_field
 from farmd.joining.caller import PORT, unreachable
 from farmd.model.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY

@@ -105,7 +105,7 @@ def test_no_code_reads_a_sentence() -> None:
     """It finds searches and cuts in a field that holds a sentence. It cannot follow a sentence into a variable."""
     readers = {file for file, nodes in NODES_BY_FILE.items() if any(map(reads_a_sentence, nodes))}
 
-    assert readers - {"farmd/findings/legacy.py", "farmd/compat/stories.py"} == set()
+    assert readers - {"farmd/compat/sentences.py", "farmd/compat/stories.py"} == set()
 
 
 @pytest.mark.parametrize(

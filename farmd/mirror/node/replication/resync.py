@@ -25,10 +25,10 @@ from farmd.base.errors import FarmError, PeerError
 from farmd.base.files.handles import through
 from farmd.base.phrases import counted
 from farmd.channel.keys import Keys, node_name
+from farmd.compat.sentences import cause_from_peer
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.agent import PEER_FAILED, RESYNC_INCOMPLETE, RESYNC_TIMED_OUT
 from farmd.findings.catalogue.resync import SOURCE_UNREADABLE, VERIFY_FOUND_TOO_MUCH, MustCompareAll
-from farmd.findings.legacy import cause_from_peer
 from farmd.mirror.connection.peer import ConnectionKind, MirrorPeer
 from farmd.mirror.node import peer_messages as messages
 from farmd.mirror.node.local.disk import NO_ROOM, names_errno

@@ -16,6 +16,7 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_of_s, utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut, writing
+from farmd.compat.sentences import agents_advice
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
@@ -28,7 +29,6 @@ from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.findings.finding import without_consequences
-from farmd.findings.legacy import agents_advice
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.mirror.protocol import refusals

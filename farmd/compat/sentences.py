@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Recognizes the sentences of peers, engines, agents and stored files of the first release, which have no codes.
+"""Recognizes the sentences of peers, engines, agents and stored files of release 80bd2e1d, which have no codes.
 
-No other code may depend on a sentence's words. A function can go when that release can no longer be upgraded from,
-unless it reads what users have stored.
+Only `compat` may depend on such words. A function can go when that release can no longer be upgraded from,
+unless it reads what users have stored, or says that every release needs it.
 """
 
 from __future__ import annotations
