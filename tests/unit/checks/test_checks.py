@@ -445,28 +445,25 @@ def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch
     ],
     ids=["descriptors", "processes", "threads"],
 )
-def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
+async def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
     lack: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watching, "_LACK_S", 0.001)
 
-    async def run() -> None:
-        check = Scripted()
-        watch = CheckWatch(check, PollPace(0.001, 1.0, 1, 1), lambda: None)
-        await until(lambda: watch.state is ResourceState.UP)
+    check = Scripted()
+    watch = CheckWatch(check, PollPace(0.001, 1.0, 1, 1), lambda: None)
+    await until(lambda: watch.state is ResourceState.UP)
 
-        refused = CheckFailed("it cannot be reached")
-        refused.__context__ = lack
-        check.says = refused
-        check.event.set()
-        await until(lambda: "farmd cannot run the check" in watch.text)
-        assert watch.state is ResourceState.UP
+    refused = CheckFailed("it cannot be reached")
+    refused.__context__ = lack
+    check.says = refused
+    check.event.set()
+    await until(lambda: "farmd cannot run the check" in watch.text)
+    assert watch.state is ResourceState.UP
 
-        check.says = CheckFailed("it cannot be reached")
-        await until(lambda: watch.state is ResourceState.DOWN)
-        watch.stop()
-
-    asyncio.run(run())
+    check.says = CheckFailed("it cannot be reached")
+    await until(lambda: watch.state is ResourceState.DOWN)
+    watch.stop()
 
 
 @pytest.mark.root
@@ -601,23 +598,20 @@ def test_what_does_not_come_back_is_polled_as_seldom_as_anything(hurried, monkey
     hurried(run())
 
 
-def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:
+async def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:
     """`program &` in a script: the shell is there first, or a wrapper that takes a moment."""
 
-    async def run() -> None:
-        states = set()
-        check = build(ModuleCheck(CheckKind.PROCESS, "x", "sleep", arguments="87654"), CheckContext())
-        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: states.add(watch.state))
-        await until(lambda: watch.good is False)
-        process = await asyncio.create_subprocess_exec("sleep", "87654")
-        await until(lambda: watch.good is True)
-        process.kill()
-        await process.wait()
-        await until(lambda: watch.state is ResourceState.DOWN)
-        watch.stop()
-        assert states == {ResourceState.INIT, ResourceState.UP, ResourceState.DOWN}
-
-    asyncio.run(run())
+    states = set()
+    check = build(ModuleCheck(CheckKind.PROCESS, "x", "sleep", arguments="87654"), CheckContext())
+    watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: states.add(watch.state))
+    await until(lambda: watch.good is False)
+    process = await asyncio.create_subprocess_exec("sleep", "87654")
+    await until(lambda: watch.good is True)
+    process.kill()
+    await process.wait()
+    await until(lambda: watch.state is ResourceState.DOWN)
+    watch.stop()
+    assert states == {ResourceState.INIT, ResourceState.UP, ResourceState.DOWN}
 
 
 def test_the_end_of_a_process_is_known_at_once() -> None:

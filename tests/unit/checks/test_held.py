@@ -30,42 +30,36 @@ async def until(is_so: Callable[[], bool]) -> None:
             await asyncio.sleep(0)
 
 
-def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch, "_LEAST_S", 0.0)
     answers = iter(["answers"])
 
     async def poll() -> str:
         return next(answers, "") or await asyncio.Future()
 
-    async def scenario() -> None:
-        mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait)
-        check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
-        await until(lambda: mirror.questions > 3)
-        assert (check.state, check.good) == (ResourceState.UP, True)
-        mirror.is_frozen = False
-        await until(lambda: check.state is ResourceState.DOWN)
-        check.stop()
-
-    asyncio.run(scenario())
+    mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait)
+    check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
+    await until(lambda: mirror.questions > 3)
+    assert (check.state, check.good) == (ResourceState.UP, True)
+    mirror.is_frozen = False
+    await until(lambda: check.state is ResourceState.DOWN)
+    check.stop()
 
 
 @pytest.mark.parametrize("last_word", [ResourceState.UP, ResourceState.DOWN])
-def test_a_checker_may_take_back_what_it_said_in_a_freeze(
+async def test_a_checker_may_take_back_what_it_said_in_a_freeze(
     monkeypatch: pytest.MonkeyPatch, last_word: ResourceState
 ) -> None:
     monkeypatch.setattr(looping, "_ASK_S", 0.0)
     monkeypatch.setattr(LoopingScript, "_run", lambda _: asyncio.Event().wait())
 
-    async def scenario() -> None:
-        mirror, seen = Mirror(), []
-        checker = LoopingScript(["checker"], Mock(), {}, lambda: seen.append(checker.state), was_held=mirror.was_held)
-        checker.set(ResourceState.DOWN)
-        await until(lambda: mirror.questions > 3)
-        assert seen == []
-        checker.set(last_word)
-        mirror.is_frozen = False
-        await until(lambda: len(asyncio.all_tasks()) == 2)
-        assert seen == [last_word]
-        checker.stop()
-
-    asyncio.run(scenario())
+    mirror, seen = Mirror(), []
+    checker = LoopingScript(["checker"], Mock(), {}, lambda: seen.append(checker.state), was_held=mirror.was_held)
+    checker.set(ResourceState.DOWN)
+    await until(lambda: mirror.questions > 3)
+    assert seen == []
+    checker.set(last_word)
+    mirror.is_frozen = False
+    await until(lambda: len(asyncio.all_tasks()) == 2)
+    assert seen == [last_word]
+    checker.stop()

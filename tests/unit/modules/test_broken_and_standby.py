@@ -35,37 +35,31 @@ def ask(supervisor):
     return next((one for one in data_of(supervisor, [])["checks"] if one["resource"] == "custom.ask"), {})
 
 
-def test_a_check_that_cannot_be_built_fails(tmp_path, monkeypatch):
+async def test_a_check_that_cannot_be_built_fails(tmp_path, monkeypatch):
     units = Units(monkeypatch)
 
-    async def story():
-        supervisor = supervisor_of(tmp_path, BROKEN.format("stop"))
-        await supervisor.begin()
-        await until(lambda: bool(supervisor.machine.failure))
-        await end(supervisor)
-        assert "no closing quotation" in supervisor.machine.failure
-
-    asyncio.run(story())
+    supervisor = supervisor_of(tmp_path, BROKEN.format("stop"))
+    await supervisor.begin()
+    await until(lambda: bool(supervisor.machine.failure))
+    await end(supervisor)
+    assert "no closing quotation" in supervisor.machine.failure
     assert units.running == set()
 
 
-def test_an_upgrade_does_not_stop_what_ran_without_that_check_and_a_person_can(tmp_path, monkeypatch):
+async def test_an_upgrade_does_not_stop_what_ran_without_that_check_and_a_person_can(tmp_path, monkeypatch):
     units = Units(monkeypatch, "web")
     memory.save(tmp_path, RUNNING)
 
-    async def story():
-        supervisor = supervisor_of(tmp_path, BROKEN.format("restart"))
-        await supervisor.begin()
-        await until(lambda: ask(supervisor).get("state") == "down" and bool(supervisor.serving))
-        assert ("no closing quotation" in ask(supervisor)["text"], supervisor.state) == (True, "UP (Ready)")
-        supervisor.command("stop")
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = supervisor_of(tmp_path, BROKEN.format("restart"))
+    await supervisor.begin()
+    await until(lambda: ask(supervisor).get("state") == "down" and bool(supervisor.serving))
+    assert ("no closing quotation" in ask(supervisor)["text"], supervisor.state) == (True, "UP (Ready)")
+    supervisor.command("stop")
+    await end(supervisor)
     assert units.running == set()
 
 
-def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, monkeypatch):
+async def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, monkeypatch):
     units = Units(monkeypatch, "web")
     memory.save(tmp_path, RUNNING)
 
@@ -74,18 +68,15 @@ def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_path, mo
 
     monkeypatch.setattr(systemd, "override", refuse)
 
-    async def story():
-        supervisor = supervisor_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
-        with pytest.raises(KernelError):
-            await supervisor.begin()
-        supervisor.wait_reason = "it refuses the setting"
-        supervisor.command("stop")
-        assert supervisor.standing[0] is not ModuleState.STOP
+    supervisor = supervisor_of(tmp_path, 'services = ["web"]\n[settings.web]\nNice = "x"')
+    with pytest.raises(KernelError):
         await supervisor.begin()
-        await end(supervisor)
-        assert supervisor.standing[0] is ModuleState.STOP
-
-    asyncio.run(story())
+    supervisor.wait_reason = "it refuses the setting"
+    supervisor.command("stop")
+    assert supervisor.standing[0] is not ModuleState.STOP
+    await supervisor.begin()
+    await end(supervisor)
+    assert supervisor.standing[0] is ModuleState.STOP
     assert units.running == set()
 
 
@@ -120,15 +111,12 @@ class Standby:
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_the_standby_runs_its_scripts_and_a_takeover_does_not_wait_for_the_start(tmp_path, monkeypatch, hangs):
+async def test_the_standby_runs_its_scripts_and_a_takeover_does_not_wait_for_the_start(tmp_path, monkeypatch, hangs):
     node = Standby(tmp_path, monkeypatch, hangs)
 
-    async def story():
-        supervisor = await node.start_farmd()
-        supervisor.allow(True, at_once=False)
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = await node.start_farmd()
+    supervisor.allow(True, at_once=False)
+    await end(supervisor)
     assert node.killed.is_set() is hangs
     assert node.ran == [
         "prestart STOP WAIT start",
@@ -139,16 +127,13 @@ def test_the_standby_runs_its_scripts_and_a_takeover_does_not_wait_for_the_start
     ]
 
 
-def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tmp_path, monkeypatch):
+async def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tmp_path, monkeypatch):
     node = Standby(tmp_path, monkeypatch)
 
-    async def story():
-        await end(await node.start_farmd())
-        node.ran.clear()
-        supervisor = await node.start_farmd()
-        assert (node.ran, supervisor.state) == ([], "SECOND (Ready)")
-        supervisor.command("stop")
-        await end(supervisor)
-
-    asyncio.run(story())
+    await end(await node.start_farmd())
+    node.ran.clear()
+    supervisor = await node.start_farmd()
+    assert (node.ran, supervisor.state) == ([], "SECOND (Ready)")
+    supervisor.command("stop")
+    await end(supervisor)
     assert node.ran == ["stop_second SECOND STOP stop", "stop_second force SECOND STOP stop"]

@@ -403,7 +403,9 @@ def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkey
     assert "module.gave_up" not in told
 
 
-def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nothing_follows_from_paused_checks_until_they_go_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "web" / "bin").mkdir(parents=True)
     text = 'failover = """mine: if (custom.queue == down) then restart();"""\n'
     module = parse_module(text, tmp_path / "web" / "module.toml")
@@ -426,24 +428,21 @@ def test_nothing_follows_from_paused_checks_until_they_go_on(tmp_path: Path, mon
             await changed.wait()
         return supervisor
 
-    async def story() -> None:
-        supervisor = await settled()
-        supervisor.pause(True)
-        supervisor = await settled()  # farmd starts again, and still knows.
-        supervisor.checks.set("custom.queue", ResourceState.DOWN)
-        assert (supervisor.is_paused, "module.restart" in told) == (True, False)
-        with pytest.raises(Refused):
-            supervisor.command("restart", "a script wants it")
-        supervisor.pause(False)
-        assert told[-1] == "module.restart"
+    supervisor = await settled()
+    supervisor.pause(True)
+    supervisor = await settled()  # farmd starts again, and still knows.
+    supervisor.checks.set("custom.queue", ResourceState.DOWN)
+    assert (supervisor.is_paused, "module.restart" in told) == (True, False)
+    with pytest.raises(Refused):
+        supervisor.command("restart", "a script wants it")
+    supervisor.pause(False)
+    assert told[-1] == "module.restart"
 
-        supervisor.set_at_boot(BootPolicy.OFF)
-        monkeypatch.setattr(memory, "boot_id", lambda: "the next boot")
-        assert (await settled()).machine.state is ModuleState.STOP
-        (await settled()).set_at_boot(BootPolicy.AUTO)
-        assert (await settled()).at_boot is BootPolicy.AUTO
-
-    asyncio.run(story())
+    supervisor.set_at_boot(BootPolicy.OFF)
+    monkeypatch.setattr(memory, "boot_id", lambda: "the next boot")
+    assert (await settled()).machine.state is ModuleState.STOP
+    (await settled()).set_at_boot(BootPolicy.AUTO)
+    assert (await settled()).at_boot is BootPolicy.AUTO
 
 
 def test_a_fault_that_is_over_counts_once_and_the_fourth_fault_stops_the_module() -> None:

@@ -87,23 +87,20 @@ def own(name: str, parameters: str = "", more: str = "") -> str:
     return f'agent = "bin/own"\nname = "{name}"\nparameters = {{ {parameters} }}\n{more}'
 
 
-def test_debians_agents_are_started_watched_restarted_and_stopped(bench: Bench) -> None:
+async def test_debians_agents_are_started_watched_restarted_and_stopped(bench: Bench) -> None:
     link, state = bench.folder / "link", bench.run / "Dummy-shop-Dummy.state"
 
-    async def story() -> None:
-        symlink = f'agent = "symlink"\nparameters = {{ link = "{link}", target = "{state}" }}'
-        async with bench.farmd('agent = "Dummy"\ninterval = "100ms"', symlink) as supervisor:
-            await until(lambda: supervisor.serving)
-            assert link.is_symlink()
-            state.unlink()
-            await until(lambda: bench.told("module.restart") and supervisor.serving)
-            assert bench.told("module.restart")[0].endswith("status 7 (not running): No process state file found")
-            assert state.exists()
-            await stop(supervisor)
-        assert not link.is_symlink()
-        assert not state.exists()
-
-    asyncio.run(story())
+    symlink = f'agent = "symlink"\nparameters = {{ link = "{link}", target = "{state}" }}'
+    async with bench.farmd('agent = "Dummy"\ninterval = "100ms"', symlink) as supervisor:
+        await until(lambda: supervisor.serving)
+        assert link.is_symlink()
+        state.unlink()
+        await until(lambda: bench.told("module.restart") and supervisor.serving)
+        assert bench.told("module.restart")[0].endswith("status 7 (not running): No process state file found")
+        assert state.exists()
+        await stop(supervisor)
+    assert not link.is_symlink()
+    assert not state.exists()
 
 
 def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Bench) -> None:
@@ -131,27 +128,21 @@ def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Ben
         ("true", 'secret_files.key = "/nonexistent"', "/nonexistent cannot be read: No such file or directory"),
     ],
 )
-def test_a_failed_start_ends_the_row_and_says_why(bench: Bench, on_start: str, more: str, words: str) -> None:
-    async def story() -> None:
-        async with bench.farmd(own("a", f'on_start = "{on_start}"', more), own("b")) as supervisor:
-            await until(lambda: bench.told("module.stopstart"))
-            await stop(supervisor)
-
-    asyncio.run(story())
+async def test_a_failed_start_ends_the_row_and_says_why(bench: Bench, on_start: str, more: str, words: str) -> None:
+    async with bench.farmd(own("a", f'on_start = "{on_start}"', more), own("b")) as supervisor:
+        await until(lambda: bench.told("module.stopstart"))
+        await stop(supervisor)
     assert bench.told("module.stopstart")[0].endswith(words)
     assert "start shop-b" not in bench.calls()
 
 
-def test_a_daemon_outlives_its_start_and_is_killed_if_its_stop_fails(bench: Bench) -> None:
-    async def story() -> None:
-        parameters = 'on_start = "sleep 600 &", on_monitor = "exit 190", on_stop = "exit 1"'
-        async with bench.farmd(own("a"), own("b", parameters)) as supervisor:
-            await until(lambda: supervisor.serving)
-            assert len(supervisor.scripts.group.processes()) == 1
-            await stop(supervisor)
-            assert supervisor.scripts.group.processes() == []
-
-    asyncio.run(story())
+async def test_a_daemon_outlives_its_start_and_is_killed_if_its_stop_fails(bench: Bench) -> None:
+    parameters = 'on_start = "sleep 600 &", on_monitor = "exit 190", on_stop = "exit 1"'
+    async with bench.farmd(own("a"), own("b", parameters)) as supervisor:
+        await until(lambda: supervisor.serving)
+        assert len(supervisor.scripts.group.processes()) == 1
+        await stop(supervisor)
+        assert supervisor.scripts.group.processes() == []
     assert bench.calls()[2:] == ["stop shop-b", "stop shop-a", "stop shop-b"]
 
 

@@ -104,19 +104,16 @@ async def end(supervisor: ModuleSupervisor) -> None:
     supervisor.end()
 
 
-def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
+async def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch, "cache")  # nginx has ended.
     memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
 
-    async def story() -> None:
-        supervisor = make('services = ["cache", "nginx"]')
-        await supervisor.begin()
-        await end(supervisor)
-        assert (supervisor.machine.state, supervisor.machine.failure) == (ModuleState.STOP, "the disk is full")
-
-    asyncio.run(story())
+    supervisor = make('services = ["cache", "nginx"]')
+    await supervisor.begin()
+    await end(supervisor)
+    assert (supervisor.machine.state, supervisor.machine.failure) == (ModuleState.STOP, "the disk is full")
     assert units.running == set()
 
 
@@ -137,38 +134,32 @@ def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
     assert told == ["is left as it is, and its checks go on"]
 
 
-def test_another_service_takes_the_place_of_the_one_before(
+async def test_another_service_takes_the_place_of_the_one_before(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else both want one port, and farmd restarts the new one until it gives up."""
     units = Units(monkeypatch)
 
-    async def story() -> None:
-        for services in ('["cache", "nginx"]', '["cache", "apache2"]'):
-            supervisor = make(f"services = {services}")
-            await supervisor.begin()
-            await end(supervisor)
-
-    asyncio.run(story())
+    for services in ('["cache", "nginx"]', '["cache", "apache2"]'):
+        supervisor = make(f"services = {services}")
+        await supervisor.begin()
+        await end(supervisor)
     assert units.running == {"cache", "apache2"}
 
 
 @pytest.mark.parametrize(("trouble", "runs"), [("stopped: start of httpd failed", True), ("", False)])
-def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
+async def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
 ) -> None:
     units = Units(monkeypatch)
     stopped = ModuleMemory(boot=boot_id(), wanted=False, rests=True, configured="the version before")
     memory.save(tmp_path, replace(stopped, trouble=trouble))
 
-    async def story() -> None:
-        supervisor = make('services = ["nginx"]')
-        (tmp_path / "web" / "module.toml").write_text("services = ['nginx']")
-        await supervisor.begin()
-        await end(supervisor)
-        assert supervisor.machine.failure == ""
-
-    asyncio.run(story())
+    supervisor = make('services = ["nginx"]')
+    (tmp_path / "web" / "module.toml").write_text("services = ['nginx']")
+    await supervisor.begin()
+    await end(supervisor)
+    assert supervisor.machine.failure == ""
     assert ("nginx" in units.running) is runs
 
 
@@ -221,25 +212,22 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
 
 
 @pytest.mark.parametrize("running", [(), ("db",)])
-def test_farmd_remembers_in_which_boot_the_application_ran_here(
+async def test_farmd_remembers_in_which_boot_the_application_ran_here(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
 ) -> None:
     Units(monkeypatch, *running)
 
-    async def story() -> None:
-        supervisor = make(f'{MODES["mirror"]}\nservices = ["db"]')
-        await supervisor.begin()
-        await rest(supervisor)
-        await supervisor.stop_strays()
-        assert (memory.load(tmp_path).displaced_in, memory.load(tmp_path).ran_in) == (boot_id() if running else "", "")
-        supervisor.allow(True, at_once=False)
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make(f'{MODES["mirror"]}\nservices = ["db"]')
+    await supervisor.begin()
+    await rest(supervisor)
+    await supervisor.stop_strays()
+    assert (memory.load(tmp_path).displaced_in, memory.load(tmp_path).ran_in) == (boot_id() if running else "", "")
+    supervisor.allow(True, at_once=False)
+    await end(supervisor)
     assert memory.load(tmp_path).ran_in == boot_id()
 
 
-def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
+async def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Units(monkeypatch)
@@ -247,20 +235,17 @@ def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
     monkeypatch.setattr("farmd.modules.supervisor.utc_text", lambda: next(times))
     seen = []
 
-    async def story() -> None:
-        for _ in range(2):
-            supervisor = make('services = ["nginx"]')
-            await supervisor.begin()
-            seen.append(supervisor.since)
-            await end(supervisor)
-            seen.append(supervisor.since)
-
-    asyncio.run(story())
+    for _ in range(2):
+        supervisor = make('services = ["nginx"]')
+        await supervisor.begin()
+        seen.append(supervisor.since)
+        await end(supervisor)
+        seen.append(supervisor.since)
     assert seen == ["09:00", "11:00", "11:00", "11:00"], "it waits first, and then starts"
 
 
 @pytest.mark.parametrize(("command", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
-def test_a_command_counts_while_the_module_waits_after_a_boot(
+async def test_a_command_counts_while_the_module_waits_after_a_boot(
     make: Callable[[str], ModuleSupervisor],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -270,20 +255,17 @@ def test_a_command_counts_while_the_module_waits_after_a_boot(
     units = Units(monkeypatch)
     memory.save(tmp_path, ModuleMemory(boot="the one before", wanted=True, rests=True))
 
-    async def story() -> None:
-        supervisor = make('services = ["nginx"]\nboot_delay = "1h"')
-        begins = asyncio.create_task(supervisor.begin())
-        await asyncio.sleep(0)
-        supervisor.command(command)
-        await begins
-        await end(supervisor)
-        assert supervisor.machine.state is state
-
-    asyncio.run(story())
+    supervisor = make('services = ["nginx"]\nboot_delay = "1h"')
+    begins = asyncio.create_task(supervisor.begin())
+    await asyncio.sleep(0)
+    supervisor.command(command)
+    await begins
+    await end(supervisor)
+    assert supervisor.machine.state is state
     assert units.running == ({"nginx"} if command == "start" else set())
 
 
-def test_a_file_that_only_scripts_may_read_hinders_nothing(
+async def test_a_file_that_only_scripts_may_read_hinders_nothing(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Scripts are started with all rights, and farmd itself has few."""
@@ -295,13 +277,10 @@ def test_a_file_that_only_scripts_may_read_hinders_nothing(
 
     monkeypatch.setattr(Path, "read_bytes", read_bytes)
 
-    async def story() -> None:
-        supervisor = make('services = ["nginx"]')
-        await supervisor.begin()
-        await end(supervisor)
-        assert supervisor.machine.state is ModuleState.UP
-
-    asyncio.run(story())
+    supervisor = make('services = ["nginx"]')
+    await supervisor.begin()
+    await end(supervisor)
+    assert supervisor.machine.state is ModuleState.UP
 
 
 def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -355,7 +334,7 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
     assert units.running == set()
 
 
-def test_what_a_restart_starts_without_its_files_is_killed(
+async def test_what_a_restart_starts_without_its_files_is_killed(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A virtual machine without its disk does not go by its power button."""
@@ -364,25 +343,22 @@ def test_what_a_restart_starts_without_its_files_is_killed(
     async def stop(unit: str, timeout_s: float) -> None:
         hung.extend({unit} & units.running)
 
-    async def story() -> None:
-        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+    supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
 
-        async def start(unit: str, timeout_s: float | None = None) -> None:
-            supervisor.allow(False, at_once=True)
-            await asyncio.sleep(0.01)
-            units.running.add(unit)
+    async def start(unit: str, timeout_s: float | None = None) -> None:
+        supervisor.allow(False, at_once=True)
+        await asyncio.sleep(0.01)
+        units.running.add(unit)
 
-        await supervisor.begin()
-        supervisor.allow(True, at_once=False)
-        await rest(supervisor)
-        units.running.clear()
-        monkeypatch.setattr(systemd, "start", start)
-        monkeypatch.setattr(systemd, "stop", stop)
-        supervisor.command("restart")
-        await end(supervisor)
-        assert supervisor.machine.state is ModuleState.WAIT
-
-    asyncio.run(story())
+    await supervisor.begin()
+    supervisor.allow(True, at_once=False)
+    await rest(supervisor)
+    units.running.clear()
+    monkeypatch.setattr(systemd, "start", start)
+    monkeypatch.setattr(systemd, "stop", stop)
+    supervisor.command("restart")
+    await end(supervisor)
+    assert supervisor.machine.state is ModuleState.WAIT
     assert (units.running, hung) == (set(), [])
 
 
@@ -417,36 +393,33 @@ def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
     asyncio.run(asyncio.wait_for(story(), 20))
 
 
-def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
+async def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it may take minutes to end, and nobody serves meanwhile."""
     Units(monkeypatch)
 
-    async def story() -> None:
-        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
-        await supervisor.begin()
-        supervisor.allow(True, at_once=False)
-        await rest(supervisor)
-        killed = asyncio.Event()
-        kill = AsyncMock(side_effect=lambda _: killed.set())
+    supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
+    await supervisor.begin()
+    supervisor.allow(True, at_once=False)
+    await rest(supervisor)
+    killed = asyncio.Event()
+    kill = AsyncMock(side_effect=lambda _: killed.set())
 
-        async def stop(unit: str, timeout_s: float) -> None:
-            await killed.wait()
+    async def stop(unit: str, timeout_s: float) -> None:
+        await killed.wait()
 
-        monkeypatch.setattr(systemd, "kill", kill)
-        monkeypatch.setattr(systemd, "stop", stop)
-        supervisor.allow(False, at_once=False)
-        await asyncio.sleep(0.01)
-        for _ in range(3):
-            supervisor.allow(False, at_once=True)
-        await asyncio.wait_for(end(supervisor), 20)
-        assert (supervisor.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
-
-    asyncio.run(story())
+    monkeypatch.setattr(systemd, "kill", kill)
+    monkeypatch.setattr(systemd, "stop", stop)
+    supervisor.allow(False, at_once=False)
+    await asyncio.sleep(0.01)
+    for _ in range(3):
+        supervisor.allow(False, at_once=True)
+    await asyncio.wait_for(end(supervisor), 20)
+    assert (supervisor.machine.state, kill.call_count) == (ModuleState.WAIT, 2), "every stop ends with a kill, too"
 
 
-def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
+async def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     units, killed = Units(monkeypatch), list[str]()
@@ -454,20 +427,17 @@ def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
     async def kill(unit: str) -> None:
         killed.extend({unit} & units.running)
 
-    async def story() -> None:
-        supervisor = make('services = ["cache"]')
-        await supervisor.begin()
-        await rest(supervisor)
-        supervisor.command("stop")
-        await rest(supervisor)
-        supervisor.command("forcestop")
-        await asyncio.sleep(0.1)
-        units.running.add("cache")
-        monkeypatch.setattr(systemd, "kill", kill)
-        supervisor.command("start")
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make('services = ["cache"]')
+    await supervisor.begin()
+    await rest(supervisor)
+    supervisor.command("stop")
+    await rest(supervisor)
+    supervisor.command("forcestop")
+    await asyncio.sleep(0.1)
+    units.running.add("cache")
+    monkeypatch.setattr(systemd, "kill", kill)
+    supervisor.command("start")
+    await end(supervisor)
     assert killed == []
 
 
@@ -605,61 +575,55 @@ def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupe
     assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
 
 
-def test_the_fence_asks_again_if_systemd_has_failed(
+async def test_the_fence_asks_again_if_systemd_has_failed(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Behind a balancer the kernel knows a database only by its control group."""
     show = AsyncMock(side_effect=[FarmError("systemd", "no answer", "Wait"), MagicMock(cgroup=""), AssertionError])
     monkeypatch.setattr(systemd, "show", show)
 
-    async def story() -> None:
-        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
-        fence = ApplicationFence(farms.config(), [supervisor], lambda _: None)
-        for _ in range(3):
-            await fence.programs()
-
-    asyncio.run(story())
+    supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+    fence = ApplicationFence(farms.config(), [supervisor], lambda _: None)
+    for _ in range(3):
+        await fence.programs()
     assert show.call_count == 2
 
 
-def test_the_fence_knows_farmd_and_when_a_database_starts(
+async def test_the_fence_knows_farmd_and_when_a_database_starts(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A database gets its buckets only when it is well. Until then its own server's programs must reach it without."""
     Units(monkeypatch)
 
-    async def story() -> None:
-        supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
-        farm = farms.config()
-        farm = replace(farm, groups=(farm.groups[0], replace(farm.groups[1], name="web")))
-        fence = ApplicationFence(farm, [supervisor], lambda _: None)
-        assert (await fence.programs()).daemon
-        assert not (await ApplicationFence(farm, [], lambda _: None).programs()).daemon
-        assert not (await fence.programs()).starting, "an old primary's database may run"
+    supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
+    farm = farms.config()
+    farm = replace(farm, groups=(farm.groups[0], replace(farm.groups[1], name="web")))
+    fence = ApplicationFence(farm, [supervisor], lambda _: None)
+    assert (await fence.programs()).daemon
+    assert not (await ApplicationFence(farm, [], lambda _: None).programs()).daemon
+    assert not (await fence.programs()).starting, "an old primary's database may run"
 
-        await supervisor.begin()
-        await rest(supervisor)
-        supervisor.allow(True, at_once=False)
-        assert (await fence.programs()).starting == {1}
-        await rest(supervisor)
-        async with asyncio.timeout(20):
-            while not supervisor.serving:  # noqa: ASYNC110 - its check looks
-                await asyncio.sleep(0.01)
-        assert not (await fence.programs()).starting
+    await supervisor.begin()
+    await rest(supervisor)
+    supervisor.allow(True, at_once=False)
+    assert (await fence.programs()).starting == {1}
+    await rest(supervisor)
+    async with asyncio.timeout(20):
+        while not supervisor.serving:  # noqa: ASYNC110 - its check looks
+            await asyncio.sleep(0.01)
+    assert not (await fence.programs()).starting
 
-        supervisor.allow(False, at_once=False)
-        assert supervisor.machine.runs
-        assert not (await fence.programs()).starting, "it runs on beside the other node's database"
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor.allow(False, at_once=False)
+    assert supervisor.machine.runs
+    assert not (await fence.programs()).starting, "it runs on beside the other node's database"
+    await end(supervisor)
 
 
 @pytest.mark.parametrize(
     ("error", "gives_up"),
     [(OSError(errno.EAGAIN, "fork"), False), (OSError(errno.EMFILE, "pipe"), False), (OSError(errno.EIO, "I/O"), True)],
 )
-def test_starts_that_a_lack_prevents_do_not_count(
+async def test_starts_that_a_lack_prevents_do_not_count(
     make: Callable[[str], ModuleSupervisor],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -673,17 +637,14 @@ def test_starts_that_a_lack_prevents_do_not_count(
     monkeypatch.setattr(ScriptRunner, "run", run)
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.01)
 
-    async def story() -> None:
-        supervisor = make('services = ["nginx"]')
-        supervisor.placement.hand_over = hand_over = MagicMock(return_value=False)
-        await supervisor.begin()
-        assert await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
-        assert supervisor.machine.gave_up is gives_up
-        assert supervisor.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
-        assert hand_over.called is not gives_up
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make('services = ["nginx"]')
+    supervisor.placement.hand_over = hand_over = MagicMock(return_value=False)
+    await supervisor.begin()
+    assert await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
+    assert supervisor.machine.gave_up is gives_up
+    assert supervisor.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
+    assert hand_over.called is not gives_up
+    await end(supervisor)
 
 
 def test_systemd_does_not_end_the_programs_of_checks_before_farmd() -> None:
@@ -702,7 +663,7 @@ async def cache_is(supervisor: ModuleSupervisor, state: ResourceState) -> None:
 @pytest.mark.parametrize("first", ['services = ["nginx"]', CACHE_CHECK.format("redis")], ids=["added", "changed"])
 @pytest.mark.parametrize("more", ["", 'when = "before"\naction = "wait"'], ids=["restart", "wait"])
 @pytest.mark.parametrize("is_standby", [False, True])
-def test_a_new_check_is_only_reported_until_it_has_passed_once(
+async def test_a_new_check_is_only_reported_until_it_has_passed_once(
     make: Callable[[str], ModuleSupervisor],
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
@@ -718,28 +679,25 @@ def test_a_new_check_is_only_reported_until_it_has_passed_once(
         await supervisor.begin()
         return supervisor
 
-    async def story() -> None:
-        await end(await begun(first))
-        await end(await begun(mistaken))
-        supervisor = await begun(mistaken)
-        supervisor.allow(True, at_once=False)
-        await cache_is(supervisor, ResourceState.DOWN)
-        (problem,) = module_problems([data_of(supervisor, [])])
-        assert (supervisor.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
-        assert "service.cache that has never passed: rebis" in problem["text"]
+    await end(await begun(first))
+    await end(await begun(mistaken))
+    supervisor = await begun(mistaken)
+    supervisor.allow(True, at_once=False)
+    await cache_is(supervisor, ResourceState.DOWN)
+    (problem,) = module_problems([data_of(supervisor, [])])
+    assert (supervisor.serving, decided(tmp_path), problem["severity"]) == (True, [], "error")
+    assert "service.cache that has never passed: rebis" in problem["text"]
 
-        units.running.add("rebis")
-        await cache_is(supervisor, ResourceState.UP)
-        await end(supervisor)
-        units.running.remove("rebis")
-        supervisor = await begun(mistaken)
-        await until(lambda: bool(decided(tmp_path)))
-        await end(supervisor)
-
-    asyncio.run(story())
+    units.running.add("rebis")
+    await cache_is(supervisor, ResourceState.UP)
+    await end(supervisor)
+    units.running.remove("rebis")
+    supervisor = await begun(mistaken)
+    await until(lambda: bool(decided(tmp_path)))
+    await end(supervisor)
 
 
-def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
+async def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Slow(ModuleProbe):
@@ -756,53 +714,46 @@ def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
     monkeypatch.setattr("farmd.modules.checking._FIRST_GOOD_S", 0.3)
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
 
-    async def story() -> None:
-        supervisor = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
-        supervisor.machine.others_can = False
-        await supervisor.begin()
-        await until(lambda: bool(supervisor.serving))
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make('mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"\ninterval = "100ms"\nfall = 1')
+    supervisor.machine.others_can = False
+    await supervisor.begin()
+    await until(lambda: bool(supervisor.serving))
+    await end(supervisor)
 
 
 @pytest.mark.parametrize("takeover", ["auto", "manual"])
-def test_the_api_says_whether_a_takeover_needs_a_person(make: Callable[[str], ModuleSupervisor], takeover: str) -> None:
-    async def story() -> None:
-        supervisor = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
-        assert data_of(supervisor, [])["takeover"] == takeover
+async def test_the_api_says_whether_a_takeover_needs_a_person(
+    make: Callable[[str], ModuleSupervisor], takeover: str
+) -> None:
+    supervisor = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
+    assert data_of(supervisor, [])["takeover"] == takeover
 
-    asyncio.run(story())
 
-
-def test_a_started_application_is_shown_as_ready_only_when_it_answers(
+async def test_a_started_application_is_shown_as_ready_only_when_it_answers(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     probe = AsyncMock(poll=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
     monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
     text = 'mode = "light"\n[[check]]\ntcp = "192.0.2.1:80"'
 
-    async def story() -> None:
-        supervisor = make(text)
-        await supervisor.begin()
-        await until(lambda: "nothing listens" in supervisor.checks.seen().values())
-        data = data_of(supervisor, [])
-        assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
-        assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
-        probe.poll.side_effect = None
-        await until(lambda: bool(supervisor.serving))
-        assert data_of(supervisor, [])["readiness"] == "Ready"
-        await end(supervisor)
+    supervisor = make(text)
+    await supervisor.begin()
+    await until(lambda: "nothing listens" in supervisor.checks.seen().values())
+    data = data_of(supervisor, [])
+    assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
+    assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]
+    probe.poll.side_effect = None
+    await until(lambda: bool(supervisor.serving))
+    assert data_of(supervisor, [])["readiness"] == "Ready"
+    await end(supervisor)
 
-        adopter = make(text)
-        await adopter.begin()
-        assert (adopter.serving, data_of(adopter, [])["readiness"]) == (None, "Ready")
-        await end(adopter)
-
-    asyncio.run(story())
+    adopter = make(text)
+    await adopter.begin()
+    assert (adopter.serving, data_of(adopter, [])["readiness"]) == (None, "Ready")
+    await end(adopter)
 
 
-def test_a_failed_start_is_not_tried_again_during_a_pause(
+async def test_a_failed_start_is_not_tried_again_during_a_pause(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     units = Units(monkeypatch)
@@ -811,16 +762,13 @@ def test_a_failed_start_is_not_tried_again_during_a_pause(
     )
     monkeypatch.setattr("farmd.modules.machine.MOST_REST_S", 0.0)
 
-    async def story() -> None:
-        supervisor = make('services = ["db"]')
-        supervisor.pause(True)
-        await supervisor.begin()
-        await rest(supervisor)
-        await asyncio.sleep(0.05)
-        assert (start.call_count, "during the pause" in supervisor.waits_for.why) == (2, True)
-        start.side_effect = units.start
-        supervisor.pause(False)
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make('services = ["db"]')
+    supervisor.pause(True)
+    await supervisor.begin()
+    await rest(supervisor)
+    await asyncio.sleep(0.05)
+    assert (start.call_count, "during the pause" in supervisor.waits_for.why) == (2, True)
+    start.side_effect = units.start
+    supervisor.pause(False)
+    await end(supervisor)
     assert units.running == {"db"}

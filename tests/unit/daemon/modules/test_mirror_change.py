@@ -65,22 +65,19 @@ def paths_as_they_are(monkeypatch):
     monkeypatch.setattr(layout, "with_real_paths", AsyncMock(side_effect=lambda config: config))
 
 
-def test_a_primary_waits_for_the_command_and_then_for_the_applications_end(tmp_path):
-    async def scene():
-        node = Node(tmp_path, "primary")
-        await node.steps()
-        assert (node.codes(), node.change.holds_application) == (["layout-not-in-force"], False)
+async def test_a_primary_waits_for_the_command_and_then_for_the_applications_end(tmp_path):
+    node = Node(tmp_path, "primary")
+    await node.steps()
+    assert (node.codes(), node.change.holds_application) == (["layout-not-in-force"], False)
 
-        await node.change.begin()
-        await node.steps()
-        assert node.change.holds_application
-        node.mirrors.stop.assert_not_called()
+    await node.change.begin()
+    await node.steps()
+    assert node.change.holds_application
+    node.mirrors.stop.assert_not_called()
 
-        node.supervisor.machine.runs = False
-        await node.steps()
-        assert (node.codes(), node.change.holds_application) == ([], False)
-
-    asyncio.run(scene())
+    node.supervisor.machine.runs = False
+    await node.steps()
+    assert (node.codes(), node.change.holds_application) == ([], False)
     assert load(tmp_path).directories == (Directory("/disk/db", "srv-db", own_mount=True), NEW.directories[1])
 
 
@@ -100,16 +97,13 @@ def test_after_a_failure_the_application_starts_with_the_old_layout(tmp_path, fa
     assert not (tmp_path / NEXT).exists()
 
 
-def test_a_command_is_forgotten_when_the_other_node_takes_over(tmp_path):
-    async def scene():
-        node = Node(tmp_path, "primary")
-        await node.change.begin()
-        node.role, node.supervisor.machine.runs = "secondary", False
-        await node.steps()
-        node.role = "primary"
-        await node.steps()
-
-    asyncio.run(scene())
+async def test_a_command_is_forgotten_when_the_other_node_takes_over(tmp_path):
+    node = Node(tmp_path, "primary")
+    await node.change.begin()
+    node.role, node.supervisor.machine.runs = "secondary", False
+    await node.steps()
+    node.role = "primary"
+    await node.steps()
     assert load(tmp_path) == OLD
 
 
@@ -123,19 +117,16 @@ def test_a_standby_takes_a_layout_only_from_a_primary_that_has_it(tmp_path, role
     assert len(load(tmp_path).directories) == 1 + follows
 
 
-def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(tmp_path):
+async def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(tmp_path):
     small, large = (replace(OLD, directories=(Directory("/srv/db", image_bytes=mb << 20),)) for mb in (20, 40))
 
-    async def scene():
-        node = Node(tmp_path, "primary", has=small, wanted=large)
+    node = Node(tmp_path, "primary", has=small, wanted=large)
+    await node.steps()
+    node.mirrors.command.assert_awaited_once_with("db", "grow", VerbOptions(image_bytes=40 << 20))
+    node.mirrors.command.side_effect = KernelError("the image", "it cannot grow", "See")
+    for node.role in ("secondary", "primary"):
         await node.steps()
-        node.mirrors.command.assert_awaited_once_with("db", "grow", VerbOptions(image_bytes=40 << 20))
-        node.mirrors.command.side_effect = KernelError("the image", "it cannot grow", "See")
-        for node.role in ("secondary", "primary"):
-            await node.steps()
-        assert (node.mirrors.command.await_count, node.codes()) == (2, ["image-not-grown"])
-
-    asyncio.run(scene())
+    assert (node.mirrors.command.await_count, node.codes()) == (2, ["image-not-grown"])
 
 
 def test_an_agent_of_the_previous_release_is_refused_before_the_application_stops(tmp_path):

@@ -279,7 +279,9 @@ def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_
     mirrors.keep_running.assert_called_once()
 
 
-def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Delivery `directed`: their frames never came here."""
     vip = farms.VIP4
     rule = farms.config().rules[2]
@@ -292,17 +294,14 @@ def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_again(mo
     module._filter = module.clients._filter = MagicMock(take_connections=lambda _: [])
     nodes = module.clients._nodes = AsyncMock()
 
-    async def story() -> None:
-        nodes.call.return_value.data = await clients_here(farms.config(), "heavy")
-        await module.clients.ask()
-        for are_here in (False, True):
-            await module.clients.follow(are_here=are_here, has_lease=True, has_peer=False)
-
-    asyncio.run(story())
+    nodes.call.return_value.data = await clients_here(farms.config(), "heavy")
+    await module.clients.ask()
+    for are_here in (False, True):
+        await module.clients.follow(are_here=are_here, has_lease=True, has_peer=False)
     assert told == [(ip_address("10.77.0.201"), 50000, vip, rule.ports[0])]
 
 
-def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_lost_several_times(
+async def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_lost_several_times(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
@@ -311,34 +310,31 @@ def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_it_has_
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(one.client_port))
     nodes = AsyncMock()
 
-    async def life() -> None:
-        clients = PairClients(config, "heavy", "node2", nodes, MagicMock(take_connections=lambda _: []))
-        running = asyncio.create_task(clients.run())
-        await asyncio.sleep(0)
-        await clients.follow(are_here=True, has_lease=True, has_peer=False)
-        ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
-        open_here.extend(Connection(*ends, port, SocketState.ESTABLISHED) for port in (50000, 50001))
-        await clients.follow(are_here=False, has_lease=False, has_peer=False)
-        open_here.pop()
-        assert await clients.follow(are_here=True, has_lease=True, has_peer=False) == 1
-        running.cancel()
-        for has_peer in (False, True):  # It begins again when the peer is back, and then it ends.
-            told.clear()
-            await clients.follow(are_here=True, has_lease=True, has_peer=has_peer)
-            for _ in range(2000):
-                await clients._wake_again()
-            assert (told, bool(clients._waking)) == ([50001] * 15, not has_peer)
+    clients = PairClients(config, "heavy", "node2", nodes, MagicMock(take_connections=lambda _: []))
+    running = asyncio.create_task(clients.run())
+    await asyncio.sleep(0)
+    await clients.follow(are_here=True, has_lease=True, has_peer=False)
+    ends = farms.VIP4, config.rules[2].ports[0], ip_address("10.77.0.201")
+    open_here.extend(Connection(*ends, port, SocketState.ESTABLISHED) for port in (50000, 50001))
+    await clients.follow(are_here=False, has_lease=False, has_peer=False)
+    open_here.pop()
+    assert await clients.follow(are_here=True, has_lease=True, has_peer=False) == 1
+    running.cancel()
+    for has_peer in (False, True):  # It begins again when the peer is back, and then it ends.
+        told.clear()
+        await clients.follow(are_here=True, has_lease=True, has_peer=has_peer)
+        for _ in range(2000):
+            await clients._wake_again()
+        assert (told, bool(clients._waking)) == ([50001] * 15, not has_peer)
 
-        standby = PairClients(config, "heavy", "node1", nodes, MagicMock(take_connections=lambda *_, **__: []))
-        standby._known = frozenset({ClientConnection(ends[2], 50002, *ends[:2])})
-        nodes.call.return_value.data = {"clients": []}
-        await standby.ask()
-        nodes.call.return_value.data = await clients_here(config, "heavy", standby)
-        await clients.ask()
-        await clients._wake_again()
-        assert told[15:] == [50002], "also a client that only the peer remembers"
-
-    asyncio.run(life())
+    standby = PairClients(config, "heavy", "node1", nodes, MagicMock(take_connections=lambda *_, **__: []))
+    standby._known = frozenset({ClientConnection(ends[2], 50002, *ends[:2])})
+    nodes.call.return_value.data = {"clients": []}
+    await standby.ask()
+    nodes.call.return_value.data = await clients_here(config, "heavy", standby)
+    await clients.ask()
+    await clients._wake_again()
+    assert told[15:] == [50002], "also a client that only the peer remembers"
 
 
 def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
@@ -383,7 +379,7 @@ def test_a_primary_without_farmd_is_asked_over_its_mirror() -> None:
 
 
 @pytest.mark.parametrize(("is_drained", "stops_there"), [(False, False), (True, False), (False, True)])
-def test_clients_are_served_until_the_database_has_written_its_memory(
+async def test_clients_are_served_until_the_database_has_written_its_memory(
     monkeypatch: pytest.MonkeyPatch, *, is_drained: bool, stops_there: bool
 ) -> None:
     """Else they wait for its last checkpoint, which may take much longer than the move.
@@ -404,23 +400,20 @@ def test_clients_are_served_until_the_database_has_written_its_memory(
         await module._step()
         return [call.args[0] for call in keeper.allow.call_args_list]
 
-    async def run() -> None:
-        fit = AsyncMock(return_value=MagicMock(data={"missing": ""}))
-        module = module_with(mirrors, keeper, engine, AsyncMock(call=fit))
-        await allowed(module)
-        if not is_drained:
-            await module.swap()
-        assert await allowed(module) == [True, True]
-        if stops_there:
-            me, other, third = engine.report.return_value.peers
-            peers = (me, replace(other, hindered=(Unavailability.NONE, Unavailability.NOT_WELL)), third)
-            engine.report.return_value = replace(engine.report.return_value, peers=peers)
-        written.set()
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-        assert await allowed(module) == [True, True, stops_there]
-
-    asyncio.run(run())
+    fit = AsyncMock(return_value=MagicMock(data={"missing": ""}))
+    module = module_with(mirrors, keeper, engine, AsyncMock(call=fit))
+    await allowed(module)
+    if not is_drained:
+        await module.swap()
+    assert await allowed(module) == [True, True]
+    if stops_there:
+        me, other, third = engine.report.return_value.peers
+        peers = (me, replace(other, hindered=(Unavailability.NONE, Unavailability.NOT_WELL)), third)
+        engine.report.return_value = replace(engine.report.return_value, peers=peers)
+    written.set()
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    assert await allowed(module) == [True, True, stops_there]
 
 
 @pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])

@@ -113,20 +113,17 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
     assert told == [f"still runs {program} as it was before an update"]
 
 
-def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
+async def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
     """The status of a silent agent names no copy. That ended the task, and all later warnings with it."""
     config: Any = SimpleNamespace(name="db", units=(), rules=(), services=(), pair=None, checks=())
     mirrors = AsyncMock(status=AsyncMock(return_value={}))
 
-    async def run() -> None:
-        checks = asyncio.create_task(
-            PairReadiness(config, mirrors, AsyncMock(), "node2", Mock(), lambda: CopyRole.SECONDARY).run()
-        )
-        await asyncio.wait([checks], timeout=0.1)
-        mirrors.status.assert_awaited()
-        assert not checks.done()
-
-    asyncio.run(run())
+    checks = asyncio.create_task(
+        PairReadiness(config, mirrors, AsyncMock(), "node2", Mock(), lambda: CopyRole.SECONDARY).run()
+    )
+    await asyncio.wait([checks], timeout=0.1)
+    mirrors.status.assert_awaited()
+    assert not checks.done()
 
 
 @pytest.mark.parametrize(("made", "has_data"), [("ts/PG_15", True), ("ts/lost+found", False), ("other", False)])

@@ -110,53 +110,44 @@ def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None
         runner.run(work())
 
 
-def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
-    async def work() -> None:
-        engine = Weights(tmp_path)
-        engine.shares.want(REFUSES, True, "", is_commanded=False)
-        engine.set(0)
-        assert await engine.poll() == 0
-        engine.set(70)
-        engine.shares.want(REFUSES, False, "", is_commanded=False)
-        assert await engine.poll() == 0
-        engine.shares.want(REFUSES, True, "", is_commanded=False)
-        assert await engine.poll() == 70
-
-    asyncio.run(work())
+async def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
+    engine = Weights(tmp_path)
+    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    engine.set(0)
+    assert await engine.poll() == 0
+    engine.set(70)
+    engine.shares.want(REFUSES, False, "", is_commanded=False)
+    assert await engine.poll() == 0
+    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    assert await engine.poll() == 70
 
 
-def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -> None:
-    async def work() -> None:
-        engine = Weights(tmp_path)
-        engine.shares.want(SLOW, True, "", is_commanded=False)
-        await engine.poll()
-        assert engine.others_serve
-        ill = (Unavailability.NONE, Unavailability.NOT_WELL)
-        engine.said = replace(engine.said, peers=tuple(replace(peer, hindered=ill) for peer in engine.said.peers))
-        await engine.poll()
-        assert not engine.others_serve
-
-    asyncio.run(work())
+async def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -> None:
+    engine = Weights(tmp_path)
+    engine.shares.want(SLOW, True, "", is_commanded=False)
+    await engine.poll()
+    assert engine.others_serve
+    ill = (Unavailability.NONE, Unavailability.NOT_WELL)
+    engine.said = replace(engine.said, peers=tuple(replace(peer, hindered=ill) for peer in engine.said.peers))
+    await engine.poll()
+    assert not engine.others_serve
 
 
-def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Path) -> None:
-    async def work() -> None:
-        told: list[str] = []
-        engine = cast(EngineSupervisor, Weights(tmp_path))
+async def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Path) -> None:
+    told: list[str] = []
+    engine = cast(EngineSupervisor, Weights(tmp_path))
 
-        def tell(name: str, kind: str, text: str, **_: object) -> None:
-            told.append(text)
+    def tell(name: str, kind: str, text: str, **_: object) -> None:
+        told.append(text)
 
-        shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {}, tell, lambda *_: None)
-        shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
-        assert told == []
-        shares.want(SLOW, True, "", is_commanded=False)
-        assert told == ["takes its share of the clients"]
-
-    asyncio.run(work())
+    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {}, tell, lambda *_: None)
+    shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
+    assert told == []
+    shares.want(SLOW, True, "", is_commanded=False)
+    assert told == ["takes its share of the clients"]
 
 
-def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_share(tmp_path: Path) -> None:
+async def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_share(tmp_path: Path) -> None:
     asked: list[int] = []
 
     class Busy(Weights):
@@ -167,14 +158,11 @@ def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_its_sha
             asked.append(arguments["group"])
             await asyncio.sleep(0)
 
-    async def work() -> None:
-        engine = Busy(tmp_path)
-        engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_commanded=False)
-        running = asyncio.create_task(engine.shares.run())
-        await asyncio.wait([running], timeout=0.05)
-        running.cancel()
-
-    asyncio.run(work())
+    engine = Busy(tmp_path)
+    engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_commanded=False)
+    running = asyncio.create_task(engine.shares.run())
+    await asyncio.wait([running], timeout=0.05)
+    running.cancel()
     assert set(asked) == {0, GROUP}
 
 
@@ -230,15 +218,12 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
     assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, *[True] * 3, False]
 
 
-def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) -> None:
-    async def work() -> None:
-        engine = Weights(tmp_path)
-        engine.shares.want(REFUSES, True, "", is_commanded=False)
-        engine.eligibility.report(GROUP, "files", unknown("farmd has just started"))
-        assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
-        await engine.ask("hinder", there=True)
-        assert await engine.poll() == 0
-        engine.eligibility.report(GROUP, "files", MET)
-        assert await engine.poll() == 100
-
-    asyncio.run(work())
+async def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) -> None:
+    engine = Weights(tmp_path)
+    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    engine.eligibility.report(GROUP, "files", unknown("farmd has just started"))
+    assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
+    await engine.ask("hinder", there=True)
+    assert await engine.poll() == 0
+    engine.eligibility.report(GROUP, "files", MET)
+    assert await engine.poll() == 100

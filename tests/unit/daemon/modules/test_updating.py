@@ -22,7 +22,7 @@ make = test_supervisor.make
 
 
 @pytest.mark.parametrize("package_starts_it", [False, True])
-def test_a_service_that_its_package_stops_is_started_once_and_counts_no_failure(
+async def test_a_service_that_its_package_stops_is_started_once_and_counts_no_failure(
     make,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -30,29 +30,26 @@ def test_a_service_that_its_package_stops_is_started_once_and_counts_no_failure(
 ) -> None:
     units = Units(monkeypatch)
 
-    async def story() -> None:
-        supervisor = make('services = ["db"]\n[[check]]\nservice = "other"\ninterval = "50ms"\nfall = 1')
-        units.running.add("other")
-        update = ApplicationUpdate(supervisor, tmp_path, Mock())
-        monkeypatch.setattr(supervisor.placement, "is_updated", update.is_under_way)
-        await supervisor.begin()
-        await until(lambda: supervisor.serving)
+    supervisor = make('services = ["db"]\n[[check]]\nservice = "other"\ninterval = "50ms"\nfall = 1')
+    units.running.add("other")
+    update = ApplicationUpdate(supervisor, tmp_path, Mock())
+    monkeypatch.setattr(supervisor.placement, "is_updated", update.is_under_way)
+    await supervisor.begin()
+    await until(lambda: supervisor.serving)
 
-        package_update.begin(tmp_path, os.getpid())
-        units.running.clear()
-        await until(lambda: not supervisor.serving)
-        await update.follow()
-        assert (units.running, supervisor.machine.busy) == (set(), None)
+    package_update.begin(tmp_path, os.getpid())
+    units.running.clear()
+    await until(lambda: not supervisor.serving)
+    await update.follow()
+    assert (units.running, supervisor.machine.busy) == (set(), None)
 
-        units.running |= {"db", "other"} if package_starts_it else {"other"}
-        package_update.end(tmp_path)
-        await update.follow()
-        assert (supervisor.machine.busy is None) is package_starts_it
-        await until(lambda: supervisor.serving)
-        assert ("db" in units.running, supervisor.machine.loops.count(0.0)) == (True, 0)
-        await end(supervisor)
-
-    asyncio.run(story())
+    units.running |= {"db", "other"} if package_starts_it else {"other"}
+    package_update.end(tmp_path)
+    await update.follow()
+    assert (supervisor.machine.busy is None) is package_starts_it
+    await until(lambda: supervisor.serving)
+    assert ("db" in units.running, supervisor.machine.loops.count(0.0)) == (True, 0)
+    await end(supervisor)
 
 
 async def until(condition) -> None:
