@@ -428,6 +428,7 @@ async def test_nothing_follows_from_paused_checks_until_they_go_on(
             await changed.wait()
         return supervisor
 
+    monkeypatch.setattr("farmd.base.files.writer._PATIENCE_S", 60)  # The file is read back at once.
     supervisor = await settled()
     supervisor.pause(True)
     supervisor = await settled()  # farmd starts again, and still knows.

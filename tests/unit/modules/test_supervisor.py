@@ -216,6 +216,7 @@ async def test_farmd_remembers_in_which_boot_the_application_ran_here(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
 ) -> None:
     Units(monkeypatch, *running)
+    monkeypatch.setattr("farmd.base.files.writer._PATIENCE_S", 60)  # The file is read back at once.
 
     supervisor = make(f'{MODES["mirror"]}\nservices = ["db"]')
     await supervisor.begin()
