@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, FarmError, TimedOut
 from farmd.base.phrases import counted, duration, some_of
+from farmd.base.terminal import printable
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
@@ -211,11 +212,20 @@ def _facts(status: FarmStatus, now: str, health: HealthVerdict) -> str:
         ("filter", "none: a load balancer outside decides, by the health URLs" if outside else ""),
         ("health", status.get("health", "")),
         ("story", _story(status, now, health)),
+        *(("condition", text) for text in _conditions(status)),
     ]
     for attached in status["filter"]:
         how = f"{attached['interface']} {attached['mode']}"
         facts.append(("filter", f"{how} ({attached['reason']})" if attached["reason"] else how))
     return "\n".join(f"  {name:<9} {text}" for name, text in facts if text)
+
+
+def _conditions(status: FarmStatus) -> Iterator[str]:
+    """Yield each condition of this node that is not met, unless its module never runs here."""
+    here = {one["name"] for one in status.get("modules", ())}
+    for one in status.get("conditions", ()):
+        if one["finding"] and (one["name"] != "module" or one["group"] in here):
+            yield f"{one['name']} of {one['group']} is {one['state']}: {printable(one['finding']['text'])}"
 
 
 def _voters(status: FarmStatus) -> str:

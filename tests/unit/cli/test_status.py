@@ -66,6 +66,17 @@ web   10.77.0.100  80/tcp  client-ip  default"""
     )
 
 
+def test_only_open_conditions_of_this_node_are_shown():
+    conditions = [
+        {"group": "web", "name": "shared-paths", "state": "unmet", "finding": {"text": "it lacks version 3"}},
+        {"group": "job", "name": "shared-paths", "state": "met", "finding": None},
+        {"group": "db", "name": "module", "state": "unknown", "finding": {"text": "it is for other nodes"}},
+    ]
+    lines = [line for line in shown(farm_status() | {"conditions": conditions}).splitlines() if "condition" in line]
+
+    assert lines == ["  condition shared-paths of web is unmet: it lacks version 3"]
+
+
 def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there() -> None:
     status, at = farm_status(), "2026-08-01T12:00:00.000Z"
     module = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "since": at, "serving": True}
