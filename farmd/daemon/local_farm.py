@@ -107,8 +107,9 @@ class LocalFarm:
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
-        self._modules = ModuleManager(config, engine, self._eligibility, daemon, nodes, filter_, keys)
-        self._modules.routes = module_routes.paths(self._modules)
+        self._modules = ModuleManager(
+            config, engine, self._eligibility, daemon, nodes, filter_, keys, module_routes.paths
+        )
         daemon.add(self._modules)
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:

@@ -34,6 +34,7 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerS
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
 from farmd.findings.catalogue.module_commands import (
@@ -111,9 +112,11 @@ class ModuleManager(Controller):
         nodes: ClusterNodes,
         filter_: Filter | None,
         keys: Path,
+        paths: Callable[[ModuleManager], Sequence[ApiRoute]] = lambda _: (),
     ) -> None:
-        """`keys` is the folder with the keys of the farm's mirrors."""
+        """`keys` is the folder with the keys of the farm's mirrors. `paths` makes the routes."""
         super().__init__()
+        self.routes = paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
