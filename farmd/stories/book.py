@@ -56,7 +56,7 @@ MIRROR_ENDS = (
     MirrorEventType.PROCESS_HANGS,
 )
 """These events take the module's files away, so its application fails, too."""
-_AWAITED = {
+_AWAITED: dict[str, str] = {
     EventType.SERVICE_LOST: EventType.SERVICE_BACK,
     EventType.SERVICE_SILENT: EventType.SERVICE_HEARD,
     ModuleEventType.TAKES_OVER: ModuleEventType.STATE,
