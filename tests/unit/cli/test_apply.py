@@ -36,7 +36,10 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
             if requests == 1:
                 raise OSError("the answer is incomplete or not HTTP")
         elif target == "/v1/configuration":
-            kind, data = "Configuration", {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True}
+            kind, data = (
+                "Configuration",
+                {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True, "confirm_left_s": 60},
+            )
         elif target == "/v1/configuration/revisions/5":
             kind, data = "Revision", {"difference": "+ port = 81", "with_warnings": CHANGES}
         elif target == "/v1/status":
