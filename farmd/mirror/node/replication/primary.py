@@ -383,7 +383,9 @@ class PrimarySide:
 
     async def _do_if_mounted(self, command: calls.MountingCall[Reply]) -> Reply | None:
         """Give the data path a command. Returns None if nothing is mounted or the command fails."""
-        return await self._do_if_running(command) if self._mounted else None
+        if not self._mounted:
+            return None
+        return await self._do_if_running(command)
 
     async def _do_if_running(self, command: calls.MountingCall[Reply]) -> Reply | None:
         if self._child is not None:
