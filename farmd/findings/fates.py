@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ModuleData
 
 
-class Fate(StrEnum):
+class ServiceFate(StrEnum):
     """What the failure of one node does to a service."""
 
     NO_CHANGE = auto()
@@ -33,7 +33,7 @@ class Fate(StrEnum):
     @property
     def goes_on(self) -> bool:
         """Whether the service needs no person to go on, and nothing known speaks against that."""
-        return self not in (Fate.QUORUM_LOST, Fate.NEEDS_PERSON, Fate.MAY_STOP, Fate.STOPS)
+        return self not in (ServiceFate.QUORUM_LOST, ServiceFate.NEEDS_PERSON, ServiceFate.MAY_STOP, ServiceFate.STOPS)
 
 
 def needed_voters(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
@@ -48,24 +48,24 @@ def takes_over(module: ModuleData | None) -> bool:
     return module is not None and module["wanted"] and module.get("takeover") != "manual"
 
 
-def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: bool) -> dict[str, Fate]:
+def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: bool) -> dict[str, ServiceFate]:
     """Return the fate for each node that serves or is ready to. `voters` are the `needed_voters`."""
     living = [one for one in view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
     up = {one["name"] for one in living if one["state"] == MemberState.UP}
     needs_lease = bool(service.modules) or not service.replicas
 
-    def fate(node: str, has_group: bool) -> Fate:
+    def fate(node: str, has_group: bool) -> ServiceFate:
         if node in voters and needs_lease and len(living) > 1:
-            return Fate.QUORUM_LOST
+            return ServiceFate.QUORUM_LOST
         if service.replicas or service.name in view.get("pairs", ()):
             return _of_pair(service, node, up, is_doubtful=has_fault or _has_trouble(service))
         if node in service.standbys:
-            return Fate.NO_CHANGE
+            return ServiceFate.NO_CHANGE
         forecast = view.get("if_fails", {}).get(node)
         is_unserved = has_group and forecast is not None and service.name in forecast["unserved"]
         if not is_unserved and (not service.modules or up.intersection(service.nodes) - {node}):
-            return Fate.OTHERS_TAKE
-        return Fate.OTHER_RUNS if up.intersection(service.standbys) else Fate.STOPS
+            return ServiceFate.OTHERS_TAKE
+        return ServiceFate.OTHER_RUNS if up.intersection(service.standbys) else ServiceFate.STOPS
 
     return {
         one["name"]: fate(one["name"], any(share["group"] == service.name for share in one["groups"]))
@@ -74,16 +74,16 @@ def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: b
     }
 
 
-def _of_pair(service: Serving, node: str, up: set[str], *, is_doubtful: bool) -> Fate:
+def _of_pair(service: Serving, node: str, up: set[str], *, is_doubtful: bool) -> ServiceFate:
     if node in service.standbys:
-        return Fate.STAYS_ALONE if service.nodes and not is_doubtful else Fate.MAY_STOP
+        return ServiceFate.STAYS_ALONE if service.nodes and not is_doubtful else ServiceFate.MAY_STOP
     if not (service.standbys and node in service.replicas and service.replicas[node]["in_sync"]):
-        return Fate.STOPS
+        return ServiceFate.STOPS
     standby = service.standbys[0]
     lacks_tiebreaker = any(one.get("arbiter") == "operator" for one in service.replicas.values())
     if lacks_tiebreaker or not takes_over(service.modules.get(standby)):
-        return Fate.NEEDS_PERSON
-    return Fate.STANDBY_TAKES if standby in up and not is_doubtful else Fate.MAY_STOP
+        return ServiceFate.NEEDS_PERSON
+    return ServiceFate.STANDBY_TAKES if standby in up and not is_doubtful else ServiceFate.MAY_STOP
 
 
 def _has_trouble(service: Serving) -> bool:

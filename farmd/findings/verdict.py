@@ -37,7 +37,7 @@ from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_V
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
-from farmd.findings.fates import Fate, fates, needed_voters
+from farmd.findings.fates import ServiceFate, fates, needed_voters
 from farmd.findings.finding import Finding, Severity
 from farmd.findings.problems import merged_problems
 from farmd.findings.serving import Serving, is_about_rule, serving
@@ -75,7 +75,7 @@ class ServiceVerdict:
     nodes: Sequence[str] = ()
     why: str = ""
     code: str = ""
-    if_fails: Mapping[str, Fate] = field(default_factory=dict)
+    if_fails: Mapping[str, ServiceFate] = field(default_factory=dict)
     """For each node that serves it or is ready to."""
 
 
