@@ -52,7 +52,7 @@ def literals() -> Iterator[str]:
     """Routes, metrics and types of events, as the source spells them."""
     for file in PACKAGE.rglob("*.py"):
         text, package = re.sub(r"\{[\w.]+(:\w+)?\}", "{}", file.read_text()), file.relative_to(PACKAGE).parts[0]
-        if package in ("daemon", "web"):
+        if package in ("daemon", "web", "compat"):
             yield from ("route " + re.sub(r"\{[^}]*\}", "{}", path) for path in re.findall(r'"(/v1/[^"]*)"', text))
         if package == "metrics":
             yield from (f"metric {name}" for name in re.findall(r'"(farm_\w+)"', text))
