@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from html import unescape
 from pathlib import Path
@@ -34,45 +33,39 @@ async def upload(site: Site, data: bytes) -> tuple[int, str]:
     return status, page.decode()
 
 
-def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, tmp_path: Path) -> None:
+async def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, tmp_path: Path) -> None:
     text = SHOP.replace(
         '<host name="node1" power="3"/><host name="node2" power="1"/>', '<host name="node0" power="3"/>'
     )
     scripts = dict.fromkeys(("bin/start_both", "bin/watch_queue"), "#!/bin/sh\n")
     data = package(tmp_path / "shop.safe", {"conf/userconfig.xml": text, **scripts}).read_bytes()
 
-    async def story() -> None:
-        await site.sign_in("control")
-        assert (await upload(site, data))[0] == 403
-        await site.sign_in("admin")
+    await site.sign_in("control")
+    assert (await upload(site, data))[0] == 403
+    await site.sign_in("admin")
+    status, page = await upload(site, data)
+    said = unescape(words(page))
+    assert (status, "conf/userconfig.xml:10:49: the macro VIP is empty" in said) == (200, True), said
+    assert "Give it a value: VIP=..." in said
+    assert "<farm> not needed: the farm's own heartbeats" in said
+    assert "Add it on all nodes" not in said
+
+    form = dict(re.findall(r'name="([^"]+)"[^>]*? value="([^"]*)"', page))
+    assert (form.pop("do"), form["name"], form["macro.PORT"]) == ("check", "my-shop", "80")
+    form |= {"macro.VIP": "192.0.2.101", "macro.PORT": "8080"}
+    status, page = await site.browse("POST", "/add/package", **form)
+    assert "Runs on every node, serves 53-udp, 8080-tcp on 192.0.2.101, 5 checks." in words(page), words(page)
+    assert await site.browse("POST", "/add/package", do="add", **form) == (303, "/configuration")
+    assert (tmp_path / "node0/modules/my-shop/bin/start_both").stat().st_mode & 0o100
+    assert '"PORT": "8080"' in (tmp_path / "node0/modules/my-shop/macros.json").read_text()
+
+
+async def test_what_is_no_package_is_refused(site: Site) -> None:
+    await site.sign_in("admin")
+    for data, cause in (
+        (b"hello", "It is not a zip file"),
+        (b"", "It is empty"),
+        (bytes(800 << 10), "more than 700 KiB"),
+    ):
         status, page = await upload(site, data)
-        said = unescape(words(page))
-        assert (status, "conf/userconfig.xml:10:49: the macro VIP is empty" in said) == (200, True), said
-        assert "Give it a value: VIP=..." in said
-        assert "<farm> not needed: the farm's own heartbeats" in said
-        assert "Add it on all nodes" not in said
-
-        form = dict(re.findall(r'name="([^"]+)"[^>]*? value="([^"]*)"', page))
-        assert (form.pop("do"), form["name"], form["macro.PORT"]) == ("check", "my-shop", "80")
-        form |= {"macro.VIP": "192.0.2.101", "macro.PORT": "8080"}
-        status, page = await site.browse("POST", "/add/package", **form)
-        assert "Runs on every node, serves 53-udp, 8080-tcp on 192.0.2.101, 5 checks." in words(page), words(page)
-        assert await site.browse("POST", "/add/package", do="add", **form) == (303, "/configuration")
-        assert (tmp_path / "node0/modules/my-shop/bin/start_both").stat().st_mode & 0o100
-        assert '"PORT": "8080"' in (tmp_path / "node0/modules/my-shop/macros.json").read_text()
-
-    asyncio.run(story())
-
-
-def test_what_is_no_package_is_refused(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("admin")
-        for data, cause in (
-            (b"hello", "It is not a zip file"),
-            (b"", "It is empty"),
-            (bytes(800 << 10), "more than 700 KiB"),
-        ):
-            status, page = await upload(site, data)
-            assert (status >= 400, cause in words(page)) == (True, True), words(page)
-
-    asyncio.run(story())
+        assert (status >= 400, cause in words(page)) == (True, True), words(page)

@@ -151,17 +151,14 @@ def test_a_form_refuses_what_is_no_address_or_port(vip, ports):
         with_ports(FARM_TOML, vip, ports)
 
 
-def test_only_an_admin_adds_a_vip_and_a_refused_form_keeps_its_text(tmp_path):
-    async def story():
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("control")
-        assert (await site.browse("POST", "/add/vip", vip="192.0.2.77", ports="80"))[0] == 403
-        await site.sign_in("admin")
-        status, page = await site.browse("POST", "/add/vip", vip="192.0.2.77", ports="http")
-        assert (status, 'value="192.0.2.77"' in page, '"http" is not a port' in unescape(page)) == (409, True, True)
-        assert site.commands == []
-
-    asyncio.run(story())
+async def test_only_an_admin_adds_a_vip_and_a_refused_form_keeps_its_text(tmp_path):
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("control")
+    assert (await site.browse("POST", "/add/vip", vip="192.0.2.77", ports="80"))[0] == 403
+    await site.sign_in("admin")
+    status, page = await site.browse("POST", "/add/vip", vip="192.0.2.77", ports="http")
+    assert (status, 'value="192.0.2.77"' in page, '"http" is not a port' in unescape(page)) == (409, True, True)
+    assert site.commands == []
 
 
 def test_only_mistakes_of_the_edited_file_have_lines():

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from html import unescape
 from pathlib import Path
@@ -39,13 +38,10 @@ CALM = ["Everything is running", "All mirrored data is on two nodes", "Nothing t
         ("dead", "/nodes/node3", ["node3 serves", "If it fails, nobody serves", "Leave it on"]),
     ],
 )
-def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: list[str]) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, scene)
-        await site.sign_in("monitor")
-        assert answers((await site.browse("GET", path))[1]) == said
-
-    asyncio.run(story())
+async def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: list[str]) -> None:
+    site = Stage(tmp_path, scene)
+    await site.sign_in("monitor")
+    assert answers((await site.browse("GET", path))[1]) == said
 
 
 @pytest.mark.parametrize(
@@ -55,84 +51,66 @@ def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, said: l
         ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this node has the newest data of shopdb"),
     ],
 )
-def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, scene)
-        await site.sign_in("admin")
-        assert said in words((await site.browse("GET", path))[1])
-
-    asyncio.run(story())
+async def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
+    site = Stage(tmp_path, scene)
+    await site.sign_in("admin")
+    assert said in words((await site.browse("GET", path))[1])
 
 
-def test_a_server_that_is_cut_off_does_not_speak_for_the_others(tmp_path: Path) -> None:
+async def test_a_server_that_is_cut_off_does_not_speak_for_the_others(tmp_path: Path) -> None:
     """They may serve everybody: it names them, and how to ask them."""
 
-    async def story() -> None:
-        site = Stage(tmp_path, "dark")
-        await site.sign_in("monitor")
-        page = (await site.browse("GET", "/"))[1]
-        assert (
-            "It reaches 1 of 4 votes, and needs 3. If the other nodes can reach each other, they are still serving"
-            in words(page)
-        )
-        assert '<a href="https://192.0.2.12:4807/" rel="noreferrer">Ask node2</a>' in page
-
-    asyncio.run(story())
+    site = Stage(tmp_path, "dark")
+    await site.sign_in("monitor")
+    page = (await site.browse("GET", "/"))[1]
+    assert (
+        "It reaches 1 of 4 votes, and needs 3. If the other nodes can reach each other, they are still serving"
+        in words(page)
+    )
+    assert '<a href="https://192.0.2.12:4807/" rel="noreferrer">Ask node2</a>' in page
 
 
-def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serves_without_them(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "dark")
-        for member in site.cluster.said["node1"]["members"][1:]:
-            member["state"] = "left"
-        await site.sign_in("admin")
-        page = (await site.browse("GET", "/"))[1]
-        assert answers(page)[2] == "Check on node2, node3, node4"
-        assert "off for good: if they are running, clients are served twice. Go on alone" in words(page)
-        assert "farmctl" not in words(page)
-
-    asyncio.run(story())
+async def test_servers_that_were_switched_off_in_order_are_missed_if_nobody_serves_without_them(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "dark")
+    for member in site.cluster.said["node1"]["members"][1:]:
+        member["state"] = "left"
+    await site.sign_in("admin")
+    page = (await site.browse("GET", "/"))[1]
+    assert answers(page)[2] == "Check on node2, node3, node4"
+    assert "off for good: if they are running, clients are served twice. Go on alone" in words(page)
+    assert "farmctl" not in words(page)
 
 
-def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
-    async def story() -> None:
-        site, href = Stage(tmp_path, "dark"), "/order/alone?node=node1"
-        await site.sign_in("control")
-        assert href not in (await site.browse("GET", "/nodes/node1"))[1]
-        await site.sign_in("admin")
-        assert href in (await site.browse("GET", "/nodes/node1"))[1]
-        assert "If they are running, clients are served twice" in words((await site.browse("GET", href))[1])
-        assert await site.browse("POST", href) == (303, "/nodes/node1")
-        assert site.farm.asked[-1] == ("ready", "node1", "alone")
-
-    asyncio.run(story())
+async def test_a_server_goes_on_alone_if_an_administrator_is_sure_of_the_others(tmp_path: Path) -> None:
+    site, href = Stage(tmp_path, "dark"), "/order/alone?node=node1"
+    await site.sign_in("control")
+    assert href not in (await site.browse("GET", "/nodes/node1"))[1]
+    await site.sign_in("admin")
+    assert href in (await site.browse("GET", "/nodes/node1"))[1]
+    assert "If they are running, clients are served twice" in words((await site.browse("GET", href))[1])
+    assert await site.browse("POST", href) == (303, "/nodes/node1")
+    assert site.farm.asked[-1] == ("ready", "node1", "alone")
 
 
-def test_a_module_without_an_address_runs_where_it_is_well(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        for node in site.cluster.said:
-            site.cluster.have(node, "report-job", "farm", "UP", "Ready")
-        await site.sign_in("control")
-        page = (await site.browse("GET", "/"))[1]
-        assert answers(page) == CALM
-        assert "report-job Runs Runs Runs Runs" in words(page)
-        page = (await site.browse("GET", "/modules/report-job"))[1]
-        assert answers(page)[0] == "All 4 nodes serve"
-        assert "/order/stop?modules=report-job&amp;node=node3" in page
-
-    asyncio.run(story())
+async def test_a_module_without_an_address_runs_where_it_is_well(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    for node in site.cluster.said:
+        site.cluster.have(node, "report-job", "farm", "UP", "Ready")
+    await site.sign_in("control")
+    page = (await site.browse("GET", "/"))[1]
+    assert answers(page) == CALM
+    assert "report-job Runs Runs Runs Runs" in words(page)
+    page = (await site.browse("GET", "/modules/report-job"))[1]
+    assert answers(page)[0] == "All 4 nodes serve"
+    assert "/order/stop?modules=report-job&amp;node=node3" in page
 
 
-def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
+async def test_an_upgrade_is_shown_on_every_server(tmp_path: Path) -> None:
     """The page goes on at another one while that where it began gets the new version."""
 
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("admin")
-        assert "Progress node1 runs 7.2 all nodes run" in words((await site.browse("GET", "/upgrade"))[1])
-
-    asyncio.run(story())
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("admin")
+    assert "Progress node1 runs 7.2 all nodes run" in words((await site.browse("GET", "/upgrade"))[1])
 
 
 def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None:
@@ -140,96 +118,78 @@ def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None
     site.cluster.said[where]["problems"].append(cast(ProblemData, problem))
 
 
-def test_a_lost_server_is_reported_once(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "dead")
-        text = "mirror shopdb: peer 192.0.2.11:7800: it cannot be reached"
-        _problem(site, "node2", text, "See `farmctl mirror status shopdb`", node="node1")
-        await site.sign_in("monitor")
-        page = words((await site.browse("GET", "/"))[1])
-        assert "shopdb is on node2 only: node1 is silent." in page
-        assert "cannot be reached" not in page
-
-    asyncio.run(story())
+async def test_a_lost_server_is_reported_once(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "dead")
+    text = "mirror shopdb: peer 192.0.2.11:7800: it cannot be reached"
+    _problem(site, "node2", text, "See `farmctl mirror status shopdb`", node="node1")
+    await site.sign_in("monitor")
+    page = words((await site.browse("GET", "/"))[1])
+    assert "shopdb is on node2 only: node1 is silent." in page
+    assert "cannot be reached" not in page
 
 
-def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        text = "module shopdb is stopped on this node, so it would not take over"
-        _problem(site, "node1", text, "Run `farmctl module start shopdb`", order="start")
-        _problem(site, "node2", "mirror shopdb: this copy is odd", "See `farmctl mirror status shopdb`", order="look")
-        await site.sign_in("admin")
-        page = words((await site.browse("GET", "/"))[1])
-        assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
-        assert "What is wrong What is wrong Mirror shopdb: node2's copy is odd See shopdb" in unescape(page)
-        assert "farmctl" not in page
-
-    asyncio.run(story())
+async def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    text = "module shopdb is stopped on this node, so it would not take over"
+    _problem(site, "node1", text, "Run `farmctl module start shopdb`", order="start")
+    _problem(site, "node2", "mirror shopdb: this copy is odd", "See `farmctl mirror status shopdb`", order="look")
+    await site.sign_in("admin")
+    page = words((await site.browse("GET", "/"))[1])
+    assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
+    assert "What is wrong What is wrong Mirror shopdb: node2's copy is odd See shopdb" in unescape(page)
+    assert "farmctl" not in page
 
 
-def test_a_copy_that_catches_up_needs_nobody(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        site.cluster.have("node1", "shopdb", "mirror", "SECOND", "Transient")
-        for copy in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
-            copy["role"] = "target"
-        _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl mirror status shopdb`")
-        await site.sign_in("admin")
-        for path in ("/", "/modules/shopdb"):
-            assert answers((await site.browse("GET", path))[1])[2] == "Nothing to do"
-
-    asyncio.run(story())
+async def test_a_copy_that_catches_up_needs_nobody(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    site.cluster.have("node1", "shopdb", "mirror", "SECOND", "Transient")
+    for copy in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
+        copy["role"] = "target"
+    _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl mirror status shopdb`")
+    await site.sign_in("admin")
+    for path in ("/", "/modules/shopdb"):
+        assert answers((await site.browse("GET", path))[1])[2] == "Nothing to do"
 
 
-def test_all_servers_say_since_when_one_is_up(tmp_path: Path) -> None:
+async def test_all_servers_say_since_when_one_is_up(tmp_path: Path) -> None:
     """Also one that has started since, and has known it for less."""
 
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        for member in site.cluster.said["node1"]["members"]:
-            member["since"] = "2026-12-17T09:00:00.000Z"
-        await site.sign_in("monitor")
-        at = moment("2026-12-17T03:12:00.000Z")
-        assert f"node3 up since {at} node4" in words((await site.browse("GET", "/"))[1])
-
-    asyncio.run(story())
+    site = Stage(tmp_path, "calm")
+    for member in site.cluster.said["node1"]["members"]:
+        member["since"] = "2026-12-17T09:00:00.000Z"
+    await site.sign_in("monitor")
+    at = moment("2026-12-17T03:12:00.000Z")
+    assert f"node3 up since {at} node4" in words((await site.browse("GET", "/"))[1])
 
 
-def test_a_database_that_starts_after_a_failover_is_down_until_it_answers(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "dead")
-        site.cluster.have("node2", "shopdb", "mirror", "PRIM", "Transient")
-        await site.sign_in("monitor")
-        assert answers((await site.browse("GET", "/"))[1])[0] == "shopdb is down"
-
-    asyncio.run(story())
+async def test_a_database_that_starts_after_a_failover_is_down_until_it_answers(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "dead")
+    site.cluster.have("node2", "shopdb", "mirror", "PRIM", "Transient")
+    await site.sign_in("monitor")
+    assert answers((await site.browse("GET", "/"))[1])[0] == "shopdb is down"
 
 
-def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        site.cluster.have("node1", "shopdb", "mirror", "PRIM", "Ready")
-        site.cluster.have("node2", "shopdb", "mirror", "SECOND", "Ready")
-        await site.sign_in("admin")
-        removal, stop = "/order/remove-module?modules=shopdb", "/order/stop?modules=shopdb&node=all&then=remove"
-        page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        assert (stop in page, removal in page) == (True, False)
-        for part in ("takeovers", "rehearsals", "decided"):  # An open page gets its first one, too.
-            assert f'data-live="{part}" hidden' in page
-        assert (await site.browse("POST", removal))[0] == 409
-        assert "has to be stopped before it is removed" in words((await site.browse("GET", stop))[1])
-        assert await site.browse("POST", stop) == (303, "/modules/shopdb")
-        assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "stop"), ("node1", "stop")]
+async def test_a_module_is_stopped_before_it_is_removed_and_its_primary_last(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    site.cluster.have("node1", "shopdb", "mirror", "PRIM", "Ready")
+    site.cluster.have("node2", "shopdb", "mirror", "SECOND", "Ready")
+    await site.sign_in("admin")
+    removal, stop = "/order/remove-module?modules=shopdb", "/order/stop?modules=shopdb&node=all&then=remove"
+    page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
+    assert (stop in page, removal in page) == (True, False)
+    for part in ("takeovers", "rehearsals", "decided"):  # An open page gets its first one, too.
+        assert f'data-live="{part}" hidden' in page
+    assert (await site.browse("POST", removal))[0] == 409
+    assert "has to be stopped before it is removed" in words((await site.browse("GET", stop))[1])
+    assert await site.browse("POST", stop) == (303, "/modules/shopdb")
+    assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "stop"), ("node1", "stop")]
 
-        for node in ("node1", "node2"):
-            site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
-        site.forget()
-        assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        assert await site.browse("POST", removal) == (303, "/")
-        assert site.commands[-1] == {"module": "shopdb"}
-
-    asyncio.run(story())
+    for node in ("node1", "node2"):
+        site.cluster.have(node, "shopdb", "mirror", "STOP", "NotReady")
+    site.forget()
+    assert removal in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+    assert await site.browse("POST", removal) == (303, "/")
+    assert site.commands[-1] == {"module": "shopdb"}
 
 
 def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() -> None:
@@ -246,136 +206,116 @@ def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() ->
     assert storypage.folded(report | {"columns": nodes[:8]})["columns"] == nodes[:8]
 
 
-def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "dead")
-        await site.sign_in("control")
-        page = (await site.browse("GET", "/modules/shopdb"))[1]
-        assert "node1 fell silent</a>" in page
-        assert "Make sure that nobody else runs it 0.50 s Start it 0.02 s Check that it is healthy 0.38 s" in words(
-            page
-        )
-        assert "1.0 to 4.0 ms, now 4.0 ms" in page
-        assert re.search(r"Time node1 node2 [\d:]{8} 0 100 ", words(page))
-        assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
-        assert re.search(r"Time node2 [\d:]{8} 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
-        assert "/order/drill" not in page  # Nobody could take over.
-        assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
-
-    asyncio.run(story())
+async def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "dead")
+    await site.sign_in("control")
+    page = (await site.browse("GET", "/modules/shopdb"))[1]
+    assert "node1 fell silent</a>" in page
+    assert "Make sure that nobody else runs it 0.50 s Start it 0.02 s Check that it is healthy 0.38 s" in words(page)
+    assert "1.0 to 4.0 ms, now 4.0 ms" in page
+    assert re.search(r"Time node1 node2 [\d:]{8} 0 100 ", words(page))
+    assert "Checks ago node2 tcp.shopdb 0 4.0 1 1.0 2 2.0 3 1.5" in words(page)
+    assert re.search(r"Time node2 [\d:]{8} 5\d\d ", words((await site.browse("GET", "/nodes/node2"))[1]))
+    assert "/order/drill" not in page  # Nobody could take over.
+    assert "/order/drill?modules=nfs" in (await site.browse("GET", "/modules/nfs"))[1]
 
 
 @pytest.mark.parametrize("loss", ["stale", "inconsistent"])
-def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "unsafe")
-        site.loss = loss
-        href = "/order/prim?modules=shopdb&node=node1"
-        await site.sign_in("control")
-        assert href not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        await site.sign_in("admin")
-        assert href in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+async def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
+    site = Stage(tmp_path, "unsafe")
+    site.loss = loss
+    href = "/order/prim?modules=shopdb&node=node1"
+    await site.sign_in("control")
+    assert href not in unescape((await site.browse("GET", "/modules/shopdb"))[1])
+    await site.sign_in("admin")
+    assert href in unescape((await site.browse("GET", "/modules/shopdb"))[1])
 
-        status, page = await site.browse("POST", href)
-        assert status == 409
-        assert "since 03:12 would be lost" in words(page)
-        assert "Start node2 instead" in words(page)
-        assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
-        assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
-        assert await site.browse("POST", href, accept=loss) == (303, "/modules/shopdb")
-        assert [one.get("accept") for one in site.commands] == [None, loss]
-
-    asyncio.run(story())
+    status, page = await site.browse("POST", href)
+    assert status == 409
+    assert "since 03:12 would be lost" in words(page)
+    assert "Start node2 instead" in words(page)
+    assert "Only if it is lost for good, promote this node, and accept the loss below." in words(page)
+    assert re.search(rf'type="checkbox" name="accept" value="{loss}" required', page)
+    assert await site.browse("POST", href, accept=loss) == (303, "/modules/shopdb")
+    assert [one.get("accept") for one in site.commands] == [None, loss]
 
 
-def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("admin")
-        choice = unescape((await site.browse("GET", "/add/module"))[1])
-        assert "MariaDB or MySQL mariadb on node3 Protect it" in words(choice)
-        assert " --" not in words(choice)
-        (found,) = re.findall(r'href="(/add/module\?ready=mariadb&node=node3[^"]*)"', choice)
-        assert "Node for the second replica" in words((await site.browse("GET", found))[1])
+async def test_what_runs_already_is_proposed_and_refusals_speak_of_the_forms_fields(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("admin")
+    choice = unescape((await site.browse("GET", "/add/module"))[1])
+    assert "MariaDB or MySQL mariadb on node3 Protect it" in words(choice)
+    assert " --" not in words(choice)
+    (found,) = re.findall(r'href="(/add/module\?ready=mariadb&node=node3[^"]*)"', choice)
+    assert "Node for the second replica" in words((await site.browse("GET", found))[1])
 
-        refused = words((await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4"))[1])
-        assert "Add the directories with its data" in refused
-        page_of_plan = (await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4&directories=/srv/sql"))[1]
-        page = words(page_of_plan)
-        assert 'nodes = ["node3", "node4"] directories = ["/srv/sql"]' in unescape(page)
-        assert "clients wait about 1.8 s" in page
-        assert {one["node"] for one in site.commands} == {"node3"}
+    refused = words((await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4"))[1])
+    assert "Add the directories with its data" in refused
+    page_of_plan = (await site.browse("GET", f"{found}&vip=192.0.2.103&with=node4&directories=/srv/sql"))[1]
+    page = words(page_of_plan)
+    assert 'nodes = ["node3", "node4"] directories = ["/srv/sql"]' in unescape(page)
+    assert "clients wait about 1.8 s" in page
+    assert {one["node"] for one in site.commands} == {"node3"}
 
-        fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page_of_plan))
-        assert await site.browse("POST", "/add/module", text="x", **fields) == (303, "/configuration")
-        said = {name: site.commands[-1][name] for name in ("module", "data_of", "data_on")}
-        assert said == {"module": "mariadb", "data_of": "mariadb", "data_on": "node3"}
-
-    asyncio.run(story())
+    fields = dict(re.findall(r'type="hidden" name="(\w+)" value="(\w+)"', page_of_plan))
+    assert await site.browse("POST", "/add/module", text="x", **fields) == (303, "/configuration")
+    said = {name: site.commands[-1][name] for name in ("module", "data_of", "data_on")}
+    assert said == {"module": "mariadb", "data_of": "mariadb", "data_on": "node3"}
 
 
-def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("monitor")
-        assert "/order/" not in (await site.browse("GET", "/modules/website"))[1]
-        await site.sign_in("control")
-        page = unescape((await site.browse("GET", "/modules/website"))[1])
-        for what in ("pause", "boot-off"):
-            href = f"/order/{what}?modules=website&node=node2"
-            assert href in page
-            assert (await site.browse("GET", href))[0] == 200
-            assert await site.browse("POST", href) == (303, "/modules/website")
-        assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "pause"), ("node2", "boot-off")]
-
-        site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
-        site.forget()
-        page = unescape((await site.browse("GET", "/modules/website"))[1])
-        assert "Its checks are paused Does not start at boot" in words(page)
-        resume = "/order/resume?modules=website&node=node2"
-        assert resume in page
-        problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
-        site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
-        site.forget()
-        for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.
-            await site.sign_in(name)
-            assert (resume in unescape((await site.browse("GET", "/"))[1])) is is_there
-        assert "/order/boot-auto?modules=website&node=node2" in page
-
-    asyncio.run(story())
-
-
-def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        for node in ("node1", "node2"):
-            site.cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady", waits_for="it has no content")
-            for copy in cast(list[dict[str, Any]], site.cluster.said[node]["mirrors"]):
-                copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
-        await site.sign_in("admin")
-        page = (await site.browse("GET", "/"))[1]
-        assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
-        page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
-        assert answers(page) == ["Nobody serves it yet", "Say which node has the right files for shopdb"]
-        href = "/order/first?modules=shopdb&node=node2"
+async def test_checks_are_paused_and_go_on_and_a_start_at_boot_is_switched_off(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("monitor")
+    assert "/order/" not in (await site.browse("GET", "/modules/website"))[1]
+    await site.sign_in("control")
+    page = unescape((await site.browse("GET", "/modules/website"))[1])
+    for what in ("pause", "boot-off"):
+        href = f"/order/{what}?modules=website&node=node2"
         assert href in page
-        await site.browse("POST", href)
-        assert site.commands == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
+        assert (await site.browse("GET", href))[0] == 200
+        assert await site.browse("POST", href) == (303, "/modules/website")
+    assert [(one["node"], one["verb"]) for one in site.commands] == [("node2", "pause"), ("node2", "boot-off")]
 
-    asyncio.run(story())
+    site.cluster.have("node2", "website", "farm", "UP", "Ready", paused=True, at_boot="off")
+    site.forget()
+    page = unescape((await site.browse("GET", "/modules/website"))[1])
+    assert "Its checks are paused Does not start at boot" in words(page)
+    resume = "/order/resume?modules=website&node=node2"
+    assert resume in page
+    problem = ProblemData(severity="warning", text="its checks are paused", next_step="Resume them")
+    site.cluster.said["node2"]["problems"] = [problem | {"module": "website", "order": "resume"}]
+    site.forget()
+    for name, is_there in (("control", True), ("monitor", False)):  # The third answer has a button for it.
+        await site.sign_in(name)
+        assert (resume in unescape((await site.browse("GET", "/"))[1])) is is_there
+    assert "/order/boot-auto?modules=website&node=node2" in page
 
 
-def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("control")
-        href = "/order/drain?node=node2"
-        page = words((await site.browse("GET", href))[1])
-        assert "shopdb moves to node1. Its clients wait for a moment." in page
-        assert await site.browse("POST", href) == (303, "/nodes/node2")
-        assert site.commands == [{"node": "node2", "member": "node2", "verb": "drain"}]
+async def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    for node in ("node1", "node2"):
+        site.cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady", waits_for="it has no content")
+        for copy in cast(list[dict[str, Any]], site.cluster.said[node]["mirrors"]):
+            copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
+    await site.sign_in("admin")
+    page = (await site.browse("GET", "/"))[1]
+    assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
+    page = unescape((await site.browse("GET", "/modules/shopdb"))[1])
+    assert answers(page) == ["Nobody serves it yet", "Say which node has the right files for shopdb"]
+    href = "/order/first?modules=shopdb&node=node2"
+    assert href in page
+    await site.browse("POST", href)
+    assert site.commands == [{"node": "node2", "module": "shopdb", "verb": "prim", "accept": "first"}]
 
-    asyncio.run(story())
+
+async def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("control")
+    href = "/order/drain?node=node2"
+    page = words((await site.browse("GET", href))[1])
+    assert "shopdb moves to node1. Its clients wait for a moment." in page
+    assert await site.browse("POST", href) == (303, "/nodes/node2")
+    assert site.commands == [{"node": "node2", "member": "node2", "verb": "drain"}]
 
 
 @pytest.mark.parametrize(
@@ -385,14 +325,11 @@ def test_a_server_is_drained_by_its_own_farmd_which_knows_what_can_go_elsewhere(
         ("swap?modules=shopdb&node=node2", ["Serves primary", "Ready has every write", "not here", "not here"]),
     ],
 )
-def test_a_command_shows_the_servers_after_it(tmp_path: Path, command: str, then: list[str]) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("control")
-        page = words((await site.browse("GET", f"/order/{command}"))[1])
-        assert " ".join(("Then", *then)) in page
-
-    asyncio.run(story())
+async def test_a_command_shows_the_servers_after_it(tmp_path: Path, command: str, then: list[str]) -> None:
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("control")
+    page = words((await site.browse("GET", f"/order/{command}"))[1])
+    assert " ".join(("Then", *then)) in page
 
 
 def _job(state: str, **result: Any) -> dict[str, Any]:
@@ -429,28 +366,25 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
         ({"job": _compared(0, [{"kind": "changing", "path": "d"}])}, "What could be compared is equal", False),
     ],
 )
-def test_both_copies_are_compared_and_made_equal(
+async def test_both_copies_are_compared_and_made_equal(
     tmp_path: Path, report: dict[str, Any], said: str | None, can_repair: bool
 ) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        for copy in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
-            copy.update(report)
-        await site.sign_in("control")
-        assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
-        await site.sign_in("admin")
-        page = (await site.browse("GET", "/modules/shopdb"))[1]
-        data = "The two replicas of shopdb are not the same" if can_repair else "The data is safe on two nodes"
-        assert answers(page) == ["node2 serves", data, "Nothing to do"]
-        assert (said or "node2 serves") in words(page)
-        assert ("Comparison of both replicas" in words(page)) is (said is not None)
-        assert ("/order/mend?modules=shopdb" in page) is can_repair
-        for what in ("compare", "mend"):
-            assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
-        verify = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
-        assert site.commands == [verify | {"repair": False}, verify | {"repair": True}]
-
-    asyncio.run(story())
+    site = Stage(tmp_path, "calm")
+    for copy in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
+        copy.update(report)
+    await site.sign_in("control")
+    assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
+    await site.sign_in("admin")
+    page = (await site.browse("GET", "/modules/shopdb"))[1]
+    data = "The two replicas of shopdb are not the same" if can_repair else "The data is safe on two nodes"
+    assert answers(page) == ["node2 serves", data, "Nothing to do"]
+    assert (said or "node2 serves") in words(page)
+    assert ("Comparison of both replicas" in words(page)) is (said is not None)
+    assert ("/order/mend?modules=shopdb" in page) is can_repair
+    for what in ("compare", "mend"):
+        assert await site.browse("POST", f"/order/{what}?modules=shopdb") == (303, "/modules/shopdb")
+    verify = {"node": "node2", "mirror": "shopdb", "verb": "verify"}
+    assert site.commands == [verify | {"repair": False}, verify | {"repair": True}]
 
 
 @pytest.mark.parametrize(
@@ -463,32 +397,26 @@ def test_both_copies_are_compared_and_made_equal(
         ("dark", "node3", "Go on only if you know that it is.", {"force": True, "alone": True}),
     ],
 )
-def test_a_server_is_removed_for_its_price(
+async def test_a_server_is_removed_for_its_price(
     tmp_path: Path, scene: str, node: str, said: str, how: dict[str, bool]
 ) -> None:
-    async def story() -> None:
-        site, href = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
-        await site.sign_in("control")
-        assert href not in (await site.browse("GET", f"/nodes/{node}"))[1]
-        await site.sign_in("admin")
-        assert href in (await site.browse("GET", f"/nodes/{node}"))[1]
-        assert said in words((await site.browse("GET", href))[1])
-        assert await site.browse("POST", href) == (303, f"/nodes/{site.farm.name}/errands/removal")
-        assert site.commands == [{"node": site.farm.name, "member": node, **how}]
-        itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
-        assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)
-
-    asyncio.run(story())
+    site, href = Stage(tmp_path, scene), f"/order/remove-node?node={node}"
+    await site.sign_in("control")
+    assert href not in (await site.browse("GET", f"/nodes/{node}"))[1]
+    await site.sign_in("admin")
+    assert href in (await site.browse("GET", f"/nodes/{node}"))[1]
+    assert said in words((await site.browse("GET", href))[1])
+    assert await site.browse("POST", href) == (303, f"/nodes/{site.farm.name}/errands/removal")
+    assert site.commands == [{"node": site.farm.name, "member": node, **how}]
+    itself = await site.browse("GET", f"/order/remove-node?node={site.farm.name}")
+    assert (itself[0], "A node cannot remove itself" in itself[1]) == (409, True)
 
 
-def test_a_servers_page_has_its_load_and_disk(tmp_path: Path) -> None:
-    async def story() -> None:
-        site = Stage(tmp_path, "calm")
-        await site.sign_in("monitor")
-        page = words((await site.browse("GET", "/nodes/node3"))[1])
-        assert "Load 0.6 on 8 cores Memory 9.7 of 34.4 GB, 28 % Disk that farmd uses 305.0 of 500.0 GB, 61 %" in page
-
-    asyncio.run(story())
+async def test_a_servers_page_has_its_load_and_disk(tmp_path: Path) -> None:
+    site = Stage(tmp_path, "calm")
+    await site.sign_in("monitor")
+    page = words((await site.browse("GET", "/nodes/node3"))[1])
+    assert "Load 0.6 on 8 cores Memory 9.7 of 34.4 GB, 28 % Disk that farmd uses 305.0 of 500.0 GB, 61 %" in page
 
 
 def test_a_story_is_text_for_a_report() -> None:

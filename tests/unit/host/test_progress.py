@@ -29,7 +29,9 @@ def test_an_endless_loop_is_given_up() -> None:
     assert start.verdict() == "it does not answer after 600 s, and is still busy"
 
 
-def test_a_process_is_ended_only_when_it_has_stopped_working(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_process_is_ended_only_when_it_has_stopped_working(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(progress, "QUIET_S", 0.0)
     launcher, used = PlainProcesses(), [S, 2 * S, 3 * S, 3 * S]
     (tmp_path / "sleeper.py").write_text("import time; time.sleep(60)")
@@ -40,10 +42,7 @@ def test_a_process_is_ended_only_when_it_has_stopped_working(tmp_path: Path, mon
         assert await launcher.runs(program)
         return used.pop(0)
 
-    async def start() -> None:
-        monkeypatch.setattr(launcher, "used_ns", used_ns)
-        with raises_kind(START_HANGS):
-            await launch(launcher, program, "sleeper", lambda: asyncio.sleep(0))
-        assert (used, await launcher.runs(program)) == ([], False)
-
-    asyncio.run(start())
+    monkeypatch.setattr(launcher, "used_ns", used_ns)
+    with raises_kind(START_HANGS):
+        await launch(launcher, program, "sleeper", lambda: asyncio.sleep(0))
+    assert (used, await launcher.runs(program)) == ([], False)

@@ -507,28 +507,23 @@ def test_what_a_module_waits_for_is_told_as_it_is(
 
 
 @pytest.mark.parametrize("is_ready", [True, False])
-def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
+async def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
     make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_ready: bool
 ) -> None:
     units = Units(monkeypatch)
 
-    async def story() -> None:
-        supervisor = make(
-            """services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """
-        )
-        supervisor.placement.hand_over = lambda: is_ready
-        await supervisor.begin()
-        supervisor.checks.set("custom.a", ResourceState.DOWN)
-        await rest(supervisor)
-        assert not decided(tmp_path)
-        supervisor.set_remote({"cluster()": ResourceState.UP})
-        (decision,) = decided(tmp_path)
-        assert (decision["action"], decision["rule"]) == ("hands over" if is_ready else "stopstart", "x")
-        assert decision["resources"] == {"custom.a": "down", "cluster()": "up"}
-        assert units.running == {"db"}
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """)
+    supervisor.placement.hand_over = lambda: is_ready
+    await supervisor.begin()
+    supervisor.checks.set("custom.a", ResourceState.DOWN)
+    await rest(supervisor)
+    assert not decided(tmp_path)
+    supervisor.set_remote({"cluster()": ResourceState.UP})
+    (decision,) = decided(tmp_path)
+    assert (decision["action"], decision["rule"]) == ("hands over" if is_ready else "stopstart", "x")
+    assert decision["resources"] == {"custom.a": "down", "cluster()": "up"}
+    assert units.running == {"db"}
+    await end(supervisor)
 
 
 def test_rules_see_the_other_node() -> None:

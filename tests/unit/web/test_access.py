@@ -202,20 +202,17 @@ async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[As
             await serving
 
 
-def test_the_console_is_not_loaded_from_the_files_of_another_installation(
+async def test_the_console_is_not_loaded_from_the_files_of_another_installation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "ca.pem").touch()
     opened, unopened = (build(tmp_path, Farmd(tmp_path / "none")) for _ in range(2))
 
-    async def check() -> None:
-        assert (await send(opened, "GET", "/nothing", {}))[0] == 404
-        monkeypatch.setattr("farmd.base.installed_code.stamp", lambda: (1, 1))
-        assert (await send(opened, "GET", "/", {}))[0] == 303
-        assert (await send(unopened, "GET", "/", {}))[0] == 503
-        assert (await send(unopened, "GET", "/v1/authority", {}))[0] == 200
-
-    asyncio.run(check())
+    assert (await send(opened, "GET", "/nothing", {}))[0] == 404
+    monkeypatch.setattr("farmd.base.installed_code.stamp", lambda: (1, 1))
+    assert (await send(opened, "GET", "/", {}))[0] == 303
+    assert (await send(unopened, "GET", "/", {}))[0] == 503
+    assert (await send(unopened, "GET", "/v1/authority", {}))[0] == 200
 
 
 def test_each_role_may_do_its_part_and_a_stranger_nothing(tmp_path: Path) -> None:

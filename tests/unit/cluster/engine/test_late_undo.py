@@ -60,24 +60,21 @@ def test_a_late_node_steps_aside_only_for_nodes_that_wait_and_can_serve(status: 
     assert should_step_aside(status, LATE) is steps_aside
 
 
-def test_the_engine_steps_aside_from_when_it_is_late_until_a_farmd_offers_the_undo() -> None:
+async def test_the_engine_steps_aside_from_when_it_is_late_until_a_farmd_offers_the_undo() -> None:
     node = Mock(**{"status.return_value": status_of(BEHIND, UNDONE, UNDONE)})
 
-    async def scene() -> None:
-        watch = Unattended(Mock(), node, LATE, {}, Mock(), Mock(), Mock())
+    watch = Unattended(Mock(), node, LATE, {}, Mock(), Mock(), Mock())
 
-        def is_unfit_after(call) -> bool:
-            watch.hear(call)
-            watch._poll_again()
-            return watch.is_unfit
+    def is_unfit_after(call) -> bool:
+        watch.hear(call)
+        watch._poll_again()
+        return watch.is_unfit
 
-        assert not is_unfit_after(OfferConfigs([], "")), "an ordinary change waits for every node"
-        assert not is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns()))
-        assert is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns() - LATE_NS))
-        assert is_unfit_after(GetReport()), "a farmd with a full disk still talks"
-        assert not is_unfit_after(OfferConfigs([], ""))
-
-    asyncio.run(scene())
+    assert not is_unfit_after(OfferConfigs([], "")), "an ordinary change waits for every node"
+    assert not is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns()))
+    assert is_unfit_after(OfferConfigs([], "", undo_due_ns=boot_ns() - LATE_NS))
+    assert is_unfit_after(GetReport()), "a farmd with a full disk still talks"
+    assert not is_unfit_after(OfferConfigs([], ""))
 
 
 @pytest.fixture

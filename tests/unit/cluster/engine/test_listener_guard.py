@@ -96,27 +96,24 @@ def test_a_range_is_gone_when_none_of_its_ports_is_served(filter_: FakeGuard, mo
     assert [event.type for event in events] == ["service.lost", "service.back"]
 
 
-def test_at_night_farmd_tells_of_a_dead_service(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_at_night_farmd_tells_of_a_dead_service(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
     """No client comes who would have the filter look."""
     there = [Listener(Protocol.TCP, farms.VIP4, ONE.port)]
     monkeypatch.setattr(listener_guard, "is_served", lambda *service: any(one.takes(*service) for one in there))
     said: list[tuple[int, Unavailability, int]] = []
 
-    async def work() -> None:
-        guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
-        guard.set_rules((ONE, MANY), 3)
-        guard.start()
-        guard.examine([1, 7])
-        assert said == []  # It is back already.
-        there.clear()
-        guard.examine([1, 7])
-        assert said == [(0, Unavailability.NO_LISTENER, 1)]
-        guard.stop()
-
-    asyncio.run(work())
+    guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
+    guard.set_rules((ONE, MANY), 3)
+    guard.start()
+    guard.examine([1, 7])
+    assert said == []  # It is back already.
+    there.clear()
+    guard.examine([1, 7])
+    assert said == [(0, Unavailability.NO_LISTENER, 1)]
+    guard.stop()
 
 
-def test_who_is_refused_and_who_waits(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_is_refused_and_who_waits(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
     """For another node; or a moment for the application, which may be restarted everywhere at once."""
     there: set[int] = set()
     monkeypatch.setattr(listener_guard, "is_served", lambda _protocol, _vip, ports: ports[0] in there)
@@ -126,93 +123,85 @@ def test_who_is_refused_and_who_waits(filter_: FakeGuard, monkeypatch: pytest.Mo
     answered: list[int] = []
     replayer: Any = SimpleNamespace(answer=lambda group, _: answered.append(group))
 
-    async def work() -> None:
-        guard = ListenerGuard(filter_, lambda *_: None, lambda _: None, replayer)
-        guard.set_rules((ONE, two), 3)
-        guard.start()
-        assert filter_.watched[2] == {1, 2}
-        await filter_.alarm(1, 2)
-        assert filter_.watched[2] == {1, 2}
-        there.add(two.port)
-        await asyncio.sleep(0.6)
-        assert answered == [1]
-        assert filter_.watched[2] == {2}, "a refusal is honest"
-        guard.others_could_take(GuardClients(frozenset({0})))
-        assert filter_.watched[2] == {1, 2}
-        guard.stop()
-
-    asyncio.run(work())
+    guard = ListenerGuard(filter_, lambda *_: None, lambda _: None, replayer)
+    guard.set_rules((ONE, two), 3)
+    guard.start()
+    assert filter_.watched[2] == {1, 2}
+    await filter_.alarm(1, 2)
+    assert filter_.watched[2] == {1, 2}
+    there.add(two.port)
+    await asyncio.sleep(0.6)
+    assert answered == [1]
+    assert filter_.watched[2] == {2}, "a refusal is honest"
+    guard.others_could_take(GuardClients(frozenset({0})))
+    assert filter_.watched[2] == {1, 2}
+    guard.stop()
 
 
-def test_who_is_served_by_nat_now_is_not_missed_any_more(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_is_served_by_nat_now_is_not_missed_any_more(
+    filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(listener_guard, "is_served", lambda *_: False)
     said: list[tuple[int, Unavailability, int]] = []
 
-    async def work() -> None:
-        guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
-        guard.set_rules((ONE,), 3)
-        guard.start()
-        await filter_.alarm(1)
-        await asyncio.sleep(0.15)
-        assert said == [(0, Unavailability.NO_LISTENER, 1)]
-        filter_.listened.clear()  # farmd has connected to it, though nobody listens
-        await asyncio.sleep(0.15)
-        assert said[1:] == [(0, Unavailability.NO_LISTENER, 0)]
-        guard.stop()
-
-    asyncio.run(work())
+    guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
+    guard.set_rules((ONE,), 3)
+    guard.start()
+    await filter_.alarm(1)
+    await asyncio.sleep(0.15)
+    assert said == [(0, Unavailability.NO_LISTENER, 1)]
+    filter_.listened.clear()  # farmd has connected to it, though nobody listens
+    await asyncio.sleep(0.15)
+    assert said[1:] == [(0, Unavailability.NO_LISTENER, 0)]
+    guard.stop()
 
 
-def test_who_is_missing_stays_so_under_another_number(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_is_missing_stays_so_under_another_number(
+    filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another module has come first, and one that was missing is gone."""
     monkeypatch.setattr(listener_guard, "is_served", lambda *_: False)
     said: list[tuple[int, Unavailability, int]] = []
     new = replace(ONE, name="new", port=81), replace(ONE, index=2, group=1), replace(UDP, group=2)
 
-    async def work() -> None:
-        guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
-        guard.set_rules((ONE, MANY), 3)
-        guard.start()
-        await filter_.alarm(1, 2)
-        since_ns = guard.missing[1]
-        said.clear()
-        assert guard.listened(new) == {2}
-        guard.set_rules(new, 3)
-        assert guard.missing == {2: since_ns}
-        assert said == [
-            (0, Unavailability.NO_LISTENER, 0),
-            (1, Unavailability.NO_LISTENER, 1),
-            (2, Unavailability.NO_LISTENER, 0),
-        ]
-        assert filter_.watched[1] == {1, 3}
-        said.clear()
-        guard.set_rules((replace(ONE, group=2),), 3)
-        assert (1, Unavailability.NO_LISTENER, 0) in said, "a group that has no rules any more"
-        guard.stop()
-
-    asyncio.run(work())
+    guard = ListenerGuard(filter_, lambda *what: said.append(what), lambda _: None)
+    guard.set_rules((ONE, MANY), 3)
+    guard.start()
+    await filter_.alarm(1, 2)
+    since_ns = guard.missing[1]
+    said.clear()
+    assert guard.listened(new) == {2}
+    guard.set_rules(new, 3)
+    assert guard.missing == {2: since_ns}
+    assert said == [
+        (0, Unavailability.NO_LISTENER, 0),
+        (1, Unavailability.NO_LISTENER, 1),
+        (2, Unavailability.NO_LISTENER, 0),
+    ]
+    assert filter_.watched[1] == {1, 3}
+    said.clear()
+    guard.set_rules((replace(ONE, group=2),), 3)
+    assert (1, Unavailability.NO_LISTENER, 0) in said, "a group that has no rules any more"
+    guard.stop()
 
 
-def test_a_udp_service_is_missed_too(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_udp_service_is_missed_too(filter_: FakeGuard, monkeypatch: pytest.MonkeyPatch) -> None:
     """A listener on the same TCP port does not serve it."""
     there = [Listener(Protocol.TCP, farms.VIP4, 443)]
     monkeypatch.setattr(listener_guard, "is_served", lambda *service: any(one.takes(*service) for one in there))
     filter_.listened = {3}
     said: list[int] = []
 
-    async def work() -> None:
-        guard = ListenerGuard(filter_, lambda group, why, count: said.append(count), lambda _: None)
-        guard.set_rules((UDP,), 3)
-        guard.start()
-        await filter_.alarm(3)
-        await asyncio.sleep(0.15)
-        assert said == [1]
-        there.append(Listener(Protocol.UDP, farms.VIP4, 443))
-        await asyncio.sleep(0.15)
-        assert said == [1, 0]
-        guard.stop()
-
-    asyncio.run(work())
+    guard = ListenerGuard(filter_, lambda group, why, count: said.append(count), lambda _: None)
+    guard.set_rules((UDP,), 3)
+    guard.start()
+    await filter_.alarm(3)
+    await asyncio.sleep(0.15)
+    assert said == [1]
+    there.append(Listener(Protocol.UDP, farms.VIP4, 443))
+    await asyncio.sleep(0.15)
+    assert said == [1, 0]
+    guard.stop()
 
 
 def test_what_listened_is_known_after_a_reboot_and_under_another_number(tmp_path: Path) -> None:

@@ -117,22 +117,21 @@ def test_a_node_that_slept_for_less_than_a_lease_serves_on(
     assert set(filter_.planes.values()) == {CLOSED}
 
 
-def test_a_pause_that_the_clock_has_missed_ends_the_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_pause_that_the_clock_has_missed_ends_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pauses_ns: list[int] = []
     monkeypatch.setattr(engine_room, "go_realtime", tuple)
     monkeypatch.setattr(engine_room, "service_interfaces", lambda _: ())
     monkeypatch.setattr(engine_room, "watch_pauses", lambda: lambda: pauses_ns.pop() if pauses_ns else 0)
     filter_ = Filter()
 
-    async def scene() -> None:
-        async with running(alone(tmp_path), filter_):
-            assert await until(filter_.accepts_everything)
-            filter_.closings = 0
-            pauses_ns.append(5 * 10**9)
-            assert await until(lambda: filter_.closings > 0)
-            assert await until(filter_.accepts_everything), "a majority of one grants the next lease"
-
-    asyncio.run(scene())
+    async with running(alone(tmp_path), filter_):
+        assert await until(filter_.accepts_everything)
+        filter_.closings = 0
+        pauses_ns.append(5 * 10**9)
+        assert await until(lambda: filter_.closings > 0)
+        assert await until(filter_.accepts_everything), "a majority of one grants the next lease"
 
 
 def test_an_engine_can_name_a_member_that_came_after_its_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

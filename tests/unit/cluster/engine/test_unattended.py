@@ -57,22 +57,19 @@ def gives_away(engine: Engine) -> bool:
     return set(me.hindered) == {Unavailability.UNATTENDED}
 
 
-def test_it_serves_on_if_nobody_else_can(tmp_path: Path) -> None:
+async def test_it_serves_on_if_nobody_else_can(tmp_path: Path) -> None:
     """Daemons may be gone on all servers, for example after an upgrade of Python."""
     filter_ = Filter()
 
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(lambda: gives_away(engine))
-        assert await until(filter_.accepts_everything)
-        await asyncio.sleep(1)
-        assert filter_.accepts_everything()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(lambda: gives_away(engine))
+    assert await until(filter_.accepts_everything)
+    await asyncio.sleep(1)
+    assert filter_.accepts_everything()
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 @pytest.mark.parametrize(
@@ -99,77 +96,68 @@ def test_it_leaves_only_if_the_others_are_a_majority(
     assert unattended.is_spared(cast(NodeStatus, SimpleNamespace(peers=peers, view=view))) is leaves
 
 
-def test_a_daemon_that_hangs_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_daemon_that_hangs_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unattended, "GRACE_S", 1000.0)
     filter_ = Filter()
 
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(config.engine_socket.exists)
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(config.engine_socket.exists)
+    link = await Line.connect(config.engine_socket, "the engine")
+    assert link is not None
+    listener = asyncio.create_task(link.listen(lambda _: None))
+    await link.ask("pulse")
+    assert not gives_away(engine)
+    assert await until(lambda: gives_away(engine)), "its line is open, and it asks nothing"
+    task.cancel()
+    await asyncio.gather(task, listener, return_exceptions=True)
+
+
+async def test_a_daemon_that_begins_again_and_again_and_fails_is_none(tmp_path: Path) -> None:
+    filter_ = Filter()
+
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(config.engine_socket.exists)
+    for _ in range(100):
         link = await Line.connect(config.engine_socket, "the engine")
         assert link is not None
         listener = asyncio.create_task(link.listen(lambda _: None))
+        await link.ask("withdraw")
+        link.close()
+        await listener
+        if gives_away(engine):
+            break
+        await asyncio.sleep(0.1)
+    assert gives_away(engine)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
+async def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
+    filter_ = Filter()
+
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(lambda: gives_away(engine))
+    link = await Line.connect(config.engine_socket, "the engine")
+    assert link is not None
+    listener = asyncio.create_task(link.listen(lambda _: None))
+    for _ in range(10):
         await link.ask("pulse")
         assert not gives_away(engine)
-        assert await until(lambda: gives_away(engine)), "its line is open, and it asks nothing"
-        task.cancel()
-        await asyncio.gather(task, listener, return_exceptions=True)
-
-    asyncio.run(scene())
-
-
-def test_a_daemon_that_begins_again_and_again_and_fails_is_none(tmp_path: Path) -> None:
-    filter_ = Filter()
-
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(config.engine_socket.exists)
-        for _ in range(100):
-            link = await Line.connect(config.engine_socket, "the engine")
-            assert link is not None
-            listener = asyncio.create_task(link.listen(lambda _: None))
-            await link.ask("withdraw")
-            link.close()
-            await listener
-            if gives_away(engine):
-                break
-            await asyncio.sleep(0.1)
-        assert gives_away(engine)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
-
-
-def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
-    filter_ = Filter()
-
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(lambda: gives_away(engine))
-        link = await Line.connect(config.engine_socket, "the engine")
-        assert link is not None
-        listener = asyncio.create_task(link.listen(lambda _: None))
-        for _ in range(10):
-            await link.ask("pulse")
-            assert not gives_away(engine)
-            await asyncio.sleep(0.1)
-        assert not task.done()
-        task.cancel()
-        await asyncio.gather(task, listener, return_exceptions=True)
-
-    asyncio.run(scene())
+        await asyncio.sleep(0.1)
+    assert not task.done()
+    task.cancel()
+    await asyncio.gather(task, listener, return_exceptions=True)
 
 
 @pytest.mark.parametrize("comes_late", [True, False])
 @pytest.mark.parametrize("is_lost", [True, False], ids=["pins are gone", "upgrade"])
-def test_only_the_heir_takes_clients_if_the_filter_was_lost(
+async def test_only_the_heir_takes_clients_if_the_filter_was_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_lost: bool, comes_late: bool
 ) -> None:
     monkeypatch.setattr(unattended, "DEPUTY_S", 1000.0)
@@ -177,45 +165,41 @@ def test_only_the_heir_takes_clients_if_the_filter_was_lost(
     if not is_lost:
         (tmp_path / "planes").touch()
 
-    async def scene() -> None:
-        config, ring, filter_ = alone(tmp_path), KeyRing.new(), Filter()
-        controls = FilterControls(filter_, is_displaced=lambda: waiting.is_displaced(tmp_path))
-        start = EngineStart(voter_set=before(config))
-        engine = Engine(config, ring, controls, Transport(config), start)
-        task = asyncio.create_task(engine.run())
-        assert await until(filter_.accepts_everything)
-        if comes_late:
-            engine._unattended._begin()
-        engine._do("pulse", {})
-        assert gives_away(engine) is is_lost
-        assert any(map(FILTER_LOST.matches, traffic_findings(config, engine._report(boot_ns())))) is is_lost
-        handover = engine._node.bequeath()
-        assert handover is not None
-        assert handover["hindrances"] == [], "the heir would never lift them"
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
+    config, ring, filter_ = alone(tmp_path), KeyRing.new(), Filter()
+    controls = FilterControls(filter_, is_displaced=lambda: waiting.is_displaced(tmp_path))
+    start = EngineStart(voter_set=before(config))
+    engine = Engine(config, ring, controls, Transport(config), start)
+    task = asyncio.create_task(engine.run())
+    assert await until(filter_.accepts_everything)
+    if comes_late:
+        engine._unattended._begin()
+    engine._do("pulse", {})
+    assert gives_away(engine) is is_lost
+    assert any(map(FILTER_LOST.matches, traffic_findings(config, engine._report(boot_ns())))) is is_lost
+    handover = engine._node.bequeath()
+    assert handover is not None
+    assert handover["hindrances"] == [], "the heir would never lift them"
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 @pytest.mark.parametrize("has_database", [True, False])
-def test_it_stays_where_a_database_runs(tmp_path: Path, has_database: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_it_stays_where_a_database_runs(
+    tmp_path: Path, has_database: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """No daemon could hand it over, so nobody would serve it."""
     monkeypatch.setattr(unattended, "is_spared", lambda _: True)
     monkeypatch.setattr(FarmConfig, "copies", {1: frozenset({1, 2})} if has_database else {})
     filter_ = Filter()
 
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(lambda: gives_away(engine))
-        await asyncio.sleep(1)
-        assert task.done() is not has_database
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(lambda: gives_away(engine))
+    await asyncio.sleep(1)
+    assert task.done() is not has_database
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 @pytest.mark.parametrize(
@@ -223,7 +207,7 @@ def test_it_stays_where_a_database_runs(tmp_path: Path, has_database: bool, monk
     [(farms.VIP4, True), (farms.VIP6, False), (ip_address("192.0.2.1"), False)],
     ids=["a VIP has vanished", "a VIP is newer than the last daemon", "a VIP is retired"],
 )
-def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
+async def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, had: object, is_urgent: bool
 ) -> None:
     for name, seconds in (("HANG_S", 1000.0), ("GRACE_S", 1000.0), ("_POLL_S", 0.05)):
@@ -232,25 +216,22 @@ def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
     monkeypatch.setattr(unattended, "way", lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
     filter_ = Filter()
 
-    async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(filter_.accepts_everything)
-        engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
-        await asyncio.sleep(0.3)
-        assert not gives_away(engine)
-        there.intersection_update({farms.VIP6})
-        await asyncio.sleep(0.3)
-        assert gives_away(engine) is is_urgent
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
+    config = alone(tmp_path)
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
+    assert await until(filter_.accepts_everything)
+    engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
+    await asyncio.sleep(0.3)
+    assert not gives_away(engine)
+    there.intersection_update({farms.VIP6})
+    await asyncio.sleep(0.3)
+    assert gives_away(engine) is is_urgent
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 @pytest.mark.parametrize("case", ["vanishes", "never came", "is retired", "loses its route", "cannot be looked for"])
-def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
+async def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
     for name, seconds in (("DEPUTY_S", 1000.0), ("_POLL_S", 0.02)):
@@ -266,32 +247,29 @@ def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
     monkeypatch.setattr(unattended, "way", way)
     monkeypatch.setattr(unattended, "places", lambda: dict.fromkeys({vip} if case == "loses its route" else there))
 
-    async def scene() -> None:
-        config, filter_ = alone(tmp_path), Filter()
-        engine = engine_of(config, filter_, Transport(config))
-        task = asyncio.create_task(engine.run())
+    config, filter_ = alone(tmp_path), Filter()
+    engine = engine_of(config, filter_, Transport(config))
+    task = asyncio.create_task(engine.run())
 
-        def is_unfit() -> bool:
-            return engine._node.status(boot_ns()).peers[0].state is MemberState.UNFIT
+    def is_unfit() -> bool:
+        return engine._node.status(boot_ns()).peers[0].state is MemberState.UNFIT
 
-        assert await until(filter_.accepts_everything)
-        engine._do("service", {"vips": [str(vip)], "interfaces": [], "mac": ""})
-        there.clear()
-        if case == "vanishes":
-            assert await until(is_unfit)
-            there.add(vip)
-            assert await until(lambda: not is_unfit())
-        else:
-            await asyncio.sleep(1)
-            assert not is_unfit()
-        assert not task.done()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scene())
+    assert await until(filter_.accepts_everything)
+    engine._do("service", {"vips": [str(vip)], "interfaces": [], "mac": ""})
+    there.clear()
+    if case == "vanishes":
+        assert await until(is_unfit)
+        there.add(vip)
+        assert await until(lambda: not is_unfit())
+    else:
+        await asyncio.sleep(1)
+        assert not is_unfit()
+    assert not task.done()
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
-def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.MonkeyPatch) -> None:
     vips = [ip_address("10.9.0.0") + number for number in range(MAX_VIPS)]
     there = set(vips)
     way = Mock(side_effect=lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
@@ -300,46 +278,40 @@ def test_it_asks_for_many_vips_by_turns_and_misses_none(monkeypatch: pytest.Monk
     node, config = Mock(), Mock(rules=[Mock(vip=vip) for vip in vips])
     config.settings.timing.slack = 1
 
-    async def scene() -> None:
-        watch = unattended.Unattended(Mock(), node, NodeId(0), {node.view.config_id: config}, Mock(), Mock(), Mock())
+    watch = unattended.Unattended(Mock(), node, NodeId(0), {node.view.config_id: config}, Mock(), Mock(), Mock())
 
-        def lacks_after(looks: int) -> bool:
-            for _ in range(looks):
-                way.reset_mock()
-                watch._poll_again()
-                assert way.call_count <= 64
-            return watch.lacks_vip
+    def lacks_after(looks: int) -> bool:
+        for _ in range(looks):
+            way.reset_mock()
+            watch._poll_again()
+            assert way.call_count <= 64
+        return watch.lacks_vip
 
-        watch.expected = Whereabouts(tuple(vips), (), None)
-        assert not lacks_after(3)
-        there.remove(vips[-1])
-        assert lacks_after(8)
-        there.add(vips[-1])
-        assert not lacks_after(1)
-
-    asyncio.run(scene())
+    watch.expected = Whereabouts(tuple(vips), (), None)
+    assert not lacks_after(3)
+    there.remove(vips[-1])
+    assert lacks_after(8)
+    there.add(vips[-1])
+    assert not lacks_after(1)
 
 
-def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daemon_runs(
+async def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daemon_runs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The filter hands their frames to the old address, so the kernel drops them."""
     macs, server, tell = {"eth0": b"first!"}, Mock(is_called=True), Mock()
     monkeypatch.setattr(unattended, "own_macs", lambda _: dict(macs))
 
-    async def scene() -> None:
-        watch = unattended.Unattended(server, MagicMock(), NodeId(0), {}, Mock(), Mock(), tell)
-        watch.expected = Whereabouts((), ("eth0",), None)
-        macs["eth0"] = b"second"
-        watch._poll_again()
-        server.is_called = False
-        watch._deputize()
-        tell.assert_not_called()
-        macs["eth0"] = b"third!"
-        watch._poll_again()
-        assert "eth0 has a different MAC address" in tell.call_args.args[0].text
-
-    asyncio.run(scene())
+    watch = unattended.Unattended(server, MagicMock(), NodeId(0), {}, Mock(), Mock(), tell)
+    watch.expected = Whereabouts((), ("eth0",), None)
+    macs["eth0"] = b"second"
+    watch._poll_again()
+    server.is_called = False
+    watch._deputize()
+    tell.assert_not_called()
+    macs["eth0"] = b"third!"
+    watch._poll_again()
+    assert "eth0 has a different MAC address" in tell.call_args.args[0].text
 
 
 @pytest.mark.parametrize("hangs", [True, False])

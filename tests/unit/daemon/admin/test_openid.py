@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import contextlib
 import json
@@ -104,50 +103,46 @@ async def provider(folder: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
             await server.stop(0.1)
 
 
-def test_who_is_in_the_list_signs_in_with_the_companys_account(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        async with provider(tmp_path, monkeypatch) as company:
-            site = Site(tmp_path)
-            assert "Sign in with your company" in (await site.browse("GET", "/login"))[1]
-            status, away = await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")
-            assert (status, away.partition("?")[0]) == (303, f"{company.issuer}/authorization")
-            company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
-            assert company.begun["redirect_uri"] == "https://node1:4807/openid"
+async def test_who_is_in_the_list_signs_in_with_the_companys_account(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with provider(tmp_path, monkeypatch) as company:
+        site = Site(tmp_path)
+        assert "Sign in with your company" in (await site.browse("GET", "/login"))[1]
+        status, away = await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")
+        assert (status, away.partition("?")[0]) == (303, f"{company.issuer}/authorization")
+        company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
+        assert company.begun["redirect_uri"] == "https://node1:4807/openid"
 
-            back = f"/openid?state={company.begun['state']}&code="
-            assert (await site.browse("GET", back + "wrong"))[0] == 403
-            await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")  # Each way there is good for one way back.
-            assert (await site.browse("GET", back + "right"))[0] == 403
+        back = f"/openid?state={company.begun['state']}&code="
+        assert (await site.browse("GET", back + "wrong"))[0] == 403
+        await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")  # Each way there is good for one way back.
+        assert (await site.browse("GET", back + "right"))[0] == 403
 
-            _, away = await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")
-            company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
-            back = f"/openid?state={company.begun['state']}&code=right"
-            assert await site.browse("GET", back) == (303, "/nodes/node2?x=1")
-            assert "control may view, drain" in (await site.browse("GET", "/"))[1]
+        _, away = await site.browse("GET", "/openid?to=/nodes/node2%3Fx=1")
+        company.begun = {name: values[0] for name, values in parse_qs(urlsplit(away).query).items()}
+        back = f"/openid?state={company.begun['state']}&code=right"
+        assert await site.browse("GET", back) == (303, "/nodes/node2?x=1")
+        assert "control may view, drain" in (await site.browse("GET", "/"))[1]
 
-            company.name, company.subject = "stranger", "2"
-            status, page = await company.sign_in(site)
-            assert (status, "There is no account of that name" in page) == (403, True)
-
-    asyncio.run(story())
+        company.name, company.subject = "stranger", "2"
+        status, page = await company.sign_in(site)
+        assert (status, "There is no account of that name" in page) == (403, True)
 
 
-def test_the_name_may_be_at_user_info_and_an_account_stays_with_its_person(tmp_path, monkeypatch) -> None:
-    async def story() -> None:
-        async with provider(tmp_path, monkeypatch) as company:
-            site = Site(tmp_path)
-            company.subject_at_user_info = "1"
-            assert "control may view" in (await company.sign_in(site))[1]
-            company.name = "admin"
-            assert "control may view" in (await company.sign_in(site))[1]
+async def test_the_name_may_be_at_user_info_and_an_account_stays_with_its_person(tmp_path, monkeypatch) -> None:
+    async with provider(tmp_path, monkeypatch) as company:
+        site = Site(tmp_path)
+        company.subject_at_user_info = "1"
+        assert "control may view" in (await company.sign_in(site))[1]
+        company.name = "admin"
+        assert "control may view" in (await company.sign_in(site))[1]
 
-            site = Site(tmp_path)  # farmd was restarted.
-            company.name, company.subject = "control", "2"
-            assert "about another person than its ID token" in (await company.sign_in(site))[1]
-            company.subject_at_user_info = "2"
-            assert "belongs to another person" in (await company.sign_in(site))[1]
-
-    asyncio.run(story())
+        site = Site(tmp_path)  # farmd was restarted.
+        company.name, company.subject = "control", "2"
+        assert "about another person than its ID token" in (await company.sign_in(site))[1]
+        company.subject_at_user_info = "2"
+        assert "belongs to another person" in (await company.sign_in(site))[1]
 
 
 def people(*names):
@@ -171,7 +166,7 @@ def test_an_account_is_free_again_after_its_removal_or_with_another_provider() -
     assert owners.account_of(other, first, anew, 30)[0] == "ada"
 
 
-def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path: Path) -> None:
+async def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path: Path) -> None:
     guard, reachable = Authenticator(), []
     guard.accounts = people("ada")
 
@@ -180,15 +175,12 @@ def test_a_node_that_was_away_asks_the_others_whose_account_it_is(tmp_path: Path
             answers = [await desk._take(None, AccountsBody(**body)) for desk in reachable]
             return {"old": NotFound(path, "", "")} | {n: SimpleNamespace(data=one) for n, one in enumerate(answers)}
 
-    async def story() -> None:
-        one, two = (OpenIdRoutes(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
-        ada = openid.Person("https://id.example", "farmd", "1", "ada")
-        assert await one._account_of(ada) == "ada"
-        reachable.extend((one, two))
-        with pytest.raises(NotPermitted):
-            await two._account_of(replace(ada, subject="2"))
-
-    asyncio.run(story())
+    one, two = (OpenIdRoutes(tmp_path, Path(mkdtemp(dir=tmp_path)), guard, Nodes(), print) for _ in range(2))
+    ada = openid.Person("https://id.example", "farmd", "1", "ada")
+    assert await one._account_of(ada) == "ada"
+    reachable.extend((one, two))
+    with pytest.raises(NotPermitted):
+        await two._account_of(replace(ada, subject="2"))
 
 
 def test_only_what_the_provider_says_to_us_now_counts(tmp_path: Path) -> None:

@@ -84,44 +84,38 @@ def test_an_order_is_given_at_its_time(
         {"body": "x"},
     ],
 )
-def test_nobody_smuggles_a_request_of_roots_into_a_plan(tmp_path: Path, wrong: dict[str, Any]) -> None:
+async def test_nobody_smuggles_a_request_of_roots_into_a_plan(tmp_path: Path, wrong: dict[str, Any]) -> None:
     site = Site(tmp_path, Night(tmp_path).plans.routes)
 
-    async def story() -> None:
-        await site.sign_in("control")
-        headers = {"authorization": f"Bearer {site.cookies['__Host-farmd']}".replace('"', "")}
-        for call, status in ((CALL, 200), (CALL | wrong, 400)):
-            body = json.dumps({"at": "02:00", "what": "x", "calls": [call]}).encode()
-            assert (await site.ask("POST", "/v1/planned", headers, body)).status == status
-
-    asyncio.run(story())
+    await site.sign_in("control")
+    headers = {"authorization": f"Bearer {site.cookies['__Host-farmd']}".replace('"', "")}
+    for call, status in ((CALL, 200), (CALL | wrong, 400)):
+        body = json.dumps({"at": "02:00", "what": "x", "calls": [call]}).encode()
+        assert (await site.ask("POST", "/v1/planned", headers, body)).status == status
 
 
-def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None:
+async def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None:
     night = Night(tmp_path)
     site = Site(tmp_path, night.plans.routes)
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00"))[0] == 409
-        await site.sign_in("control")
-        assert "Not now, but tonight" in words((await site.browse("GET", "/order/drain?node=node2"))[1])
-        assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="25:00"))[0] == 409
-        assert await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00") == (303, "/")
-        assert site.farm.asked == []
-        (one,) = site.farm.current["planned"] = (await night.plans.show()).data  # type: ignore[typeddict-item]
-        assert (one["what"], one["by"], one["at"][16:]) == ("Drain node2", "control", ":00.000Z")
-        await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
-        await site.sign_in("admin")
-        assert await site.browse("POST", "/add/module", name="wiki", text="", later="1", at="03:00") == (303, "/")
-        assert [one["what"] for one in (await night.plans.show()).data[:2] if "wiki" in one["what"]]
-        page = (await site.browse("GET", "/"))[1]
-        assert "Drain node2 (control) Forget it" in words(page)
-        assert f"/order/unplan?node=node1&amp;id={one['id']}&amp;what=Drain%20node2" in page
-        assert (await site.browse("POST", f"/order/unplan?node=node1&id={one['id']}"))[0] == 303
-        assert one["id"] not in [each["id"] for each in (await night.plans.show()).data]
-
-    asyncio.run(story())
+    await site.sign_in("monitor")
+    assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00"))[0] == 409
+    await site.sign_in("control")
+    assert "Not now, but tonight" in words((await site.browse("GET", "/order/drain?node=node2"))[1])
+    assert (await site.browse("POST", "/order/drain?node=node2", later="1", at="25:00"))[0] == 409
+    assert await site.browse("POST", "/order/drain?node=node2", later="1", at="02:00") == (303, "/")
+    assert site.farm.asked == []
+    (one,) = site.farm.current["planned"] = (await night.plans.show()).data  # type: ignore[typeddict-item]
+    assert (one["what"], one["by"], one["at"][16:]) == ("Drain node2", "control", ":00.000Z")
+    await asyncio.sleep(0.5)  # One look at the cluster serves everybody for so long.
+    await site.sign_in("admin")
+    assert await site.browse("POST", "/add/module", name="wiki", text="", later="1", at="03:00") == (303, "/")
+    assert [one["what"] for one in (await night.plans.show()).data[:2] if "wiki" in one["what"]]
+    page = (await site.browse("GET", "/"))[1]
+    assert "Drain node2 (control) Forget it" in words(page)
+    assert f"/order/unplan?node=node1&amp;id={one['id']}&amp;what=Drain%20node2" in page
+    assert (await site.browse("POST", f"/order/unplan?node=node1&id={one['id']}"))[0] == 303
+    assert one["id"] not in [each["id"] for each in (await night.plans.show()).data]
 
 
 @pytest.mark.parametrize("by", ["ops", "ops on node1"])

@@ -77,16 +77,13 @@ def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: py
     assert found["node1/3"] == "echo was not run: this server was too slow\n"
 
 
-def test_the_console_gives_it_to_administrators_only(tmp_path: Path) -> None:
+async def test_the_console_gives_it_to_administrators_only(tmp_path: Path) -> None:
     site = Site(tmp_path, SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None).routes)
 
-    async def story() -> None:
-        await site.sign_in("control")
-        assert (await site.browse("POST", "/support"))[0] == 403
-        await site.sign_in("admin")
-        cookie = "; ".join(f"{name}={value}" for name, value in site.cookies.items())
-        status, headers, body = await send(site.app, "POST", "/support", {**OURS, "cookie": cookie}, b"")
-        assert (status, headers["content-type"]) == (200, "application/gzip")
-        assert "Linux" in texts(body)["node1/system.txt"]
-
-    asyncio.run(story())
+    await site.sign_in("control")
+    assert (await site.browse("POST", "/support"))[0] == 403
+    await site.sign_in("admin")
+    cookie = "; ".join(f"{name}={value}" for name, value in site.cookies.items())
+    status, headers, body = await send(site.app, "POST", "/support", {**OURS, "cookie": cookie}, b"")
+    assert (status, headers["content-type"]) == (200, "application/gzip")
+    assert "Linux" in texts(body)["node1/system.txt"]

@@ -397,48 +397,42 @@ def test_clients_that_send_nothing_are_sent_away_and_block_nobody(monkeypatch: p
     serving(talk)
 
 
-def test_who_has_asked_is_answered_before_the_socket_is_handed_over() -> None:
-    async def main() -> None:
-        told = asyncio.Event()
+async def test_who_has_asked_is_answered_before_the_socket_is_handed_over() -> None:
+    told = asyncio.Event()
 
-        async def late() -> EngineReport:
-            await told.wait()
-            return farms.report(farms.view())
+    async def late() -> EngineReport:
+        await told.wait()
+        return farms.report(farms.view())
 
-        place = free_place()
-        server = HealthServer(HealthChecks(FARM, late, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None), place)
-        await server.start()
-        asking = [asyncio.create_task(ask(place, get("/health"))) for _ in range(20)]
-        await asyncio.sleep(0.2)
-        asyncio.get_running_loop().call_later(0.05, told.set)
-        await server.hand_over()
-        assert told.is_set()
-        assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in await asyncio.gather(*asking))
-        drop_inherited()
-
-    asyncio.run(main())
+    place = free_place()
+    server = HealthServer(HealthChecks(FARM, late, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None), place)
+    await server.start()
+    asking = [asyncio.create_task(ask(place, get("/health"))) for _ in range(20)]
+    await asyncio.sleep(0.2)
+    asyncio.get_running_loop().call_later(0.05, told.set)
+    await server.hand_over()
+    assert told.is_set()
+    assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in await asyncio.gather(*asking))
+    drop_inherited()
 
 
-def test_the_socket_is_handed_over_to_the_next_program() -> None:
+async def test_the_socket_is_handed_over_to_the_next_program() -> None:
     async def well() -> EngineReport:
         return farms.report(farms.view())
 
-    async def main() -> None:
-        place = free_place()
-        checks = HealthChecks(FARM, well, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None)
-        first, second = HealthServer(checks, place), HealthServer(checks, place)
-        await first.start()
-        await first.hand_over()
-        waiting = asyncio.create_task(ask(place, get("/health")))
-        await asyncio.sleep(0.05)
-        assert not waiting.done()
-        await second.start()
-        assert (await waiting).startswith(b"HTTP/1.1 200 ")
-        with pytest.raises(KernelError, match="cannot be listened on"):
-            await HealthServer(checks, place).start()
-        await second.hand_over()
-        drop_inherited()
-        with pytest.raises(ConnectionRefusedError):
-            await ask(place, get("/health"))
-
-    asyncio.run(main())
+    place = free_place()
+    checks = HealthChecks(FARM, well, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None)
+    first, second = HealthServer(checks, place), HealthServer(checks, place)
+    await first.start()
+    await first.hand_over()
+    waiting = asyncio.create_task(ask(place, get("/health")))
+    await asyncio.sleep(0.05)
+    assert not waiting.done()
+    await second.start()
+    assert (await waiting).startswith(b"HTTP/1.1 200 ")
+    with pytest.raises(KernelError, match="cannot be listened on"):
+        await HealthServer(checks, place).start()
+    await second.hand_over()
+    drop_inherited()
+    with pytest.raises(ConnectionRefusedError):
+        await ask(place, get("/health"))

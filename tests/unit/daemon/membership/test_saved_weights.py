@@ -147,24 +147,21 @@ def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> 
     assert not mark_of(config).exists()
 
 
-def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tmp_path: Path) -> None:
+async def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tmp_path: Path) -> None:
     config, engine = farms.config(tmp_path), ObedientEngine()
     config.state_dir.mkdir()
     modules: list[str] = []
 
-    async def scene() -> None:
-        departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: frozenset(modules))
-        departure.begin(10)
-        while not engine.asked:  # noqa: ASYNC110
-            await asyncio.sleep(0)
-        assert engine.reports == 1
-        (connections,) = departure.findings()
-        assert re.fullmatch(r"node1 leaves .* its last connection ends, in (10|\d) s at the latest", connections.text)
-        modules.append("job")
-        (moving,) = departure.findings()
-        assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving.text)
-
-    asyncio.run(scene())
+    departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: frozenset(modules))
+    departure.begin(10)
+    while not engine.asked:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    assert engine.reports == 1
+    (connections,) = departure.findings()
+    assert re.fullmatch(r"node1 leaves .* its last connection ends, in (10|\d) s at the latest", connections.text)
+    modules.append("job")
+    (moving,) = departure.findings()
+    assert re.fullmatch(r"node1 leaves .* its modules have moved, in (20|1\d) s at the latest", moving.text)
 
 
 def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], None], *, force: bool = False) -> str:
@@ -254,17 +251,14 @@ def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
     assert engine.asked == ["depart"]
 
 
-def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:
+async def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:
     engine = ObedientEngine()
     done = engine.said
     engine.said = replace(done, is_asking=True)
 
-    async def scene() -> None:
-        asyncio.get_running_loop().call_later(0.2, setattr, engine, "said", done)
-        assert await engine.submit(Ready(ONE)) == done.view
-        assert not engine.said.is_asking
-
-    asyncio.run(scene())
+    asyncio.get_running_loop().call_later(0.2, setattr, engine, "said", done)
+    assert await engine.submit(Ready(ONE)) == done.view
+    assert not engine.said.is_asking
 
 
 @pytest.mark.parametrize("then", [{"kind": "drain"}, {"kind": "ready", "member": TWO}])

@@ -27,7 +27,7 @@ class Engine:
     vips_at = b"\2\0\0\0\0\1"
 
 
-def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """A restart of farmd must not move connections, so what is not known yet stays."""
     asked: queue.Queue[tuple[list[str], list[str], bytes | None]] = queue.Queue()
 
@@ -38,24 +38,21 @@ def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: py
     config = replace(farms.config(), groups=(Group(0, "default"), Group(1, "db")), rules=(WEB, DB))
     engine = Engine()
 
-    async def look() -> None:
-        modules = LocalRoutes(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
-        running = asyncio.create_task(modules.run())
+    modules = LocalRoutes(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
+    running = asyncio.create_task(modules.run())
 
-        async def told() -> tuple[list[str], list[str], bytes | None]:
-            return await asyncio.to_thread(asked.get, timeout=30)
+    async def told() -> tuple[list[str], list[str], bytes | None]:
+        return await asyncio.to_thread(asked.get, timeout=30)
 
-        usual, spare = engine.vips_at, b"\2\0\0\0\0\0"
-        assert await told() == ([], ["db"], usual)
-        modules.place("db", False)
-        assert await told() == (["db"], [], usual)
-        modules.place("db", True)
-        assert await told() == ([], [], usual)
-        engine.vips_at = spare
-        modules.wake()
-        assert await told() == ([], [], spare)
-        running.cancel()
-        with suppress(asyncio.CancelledError):
-            await running
-
-    asyncio.run(look())
+    usual, spare = engine.vips_at, b"\2\0\0\0\0\0"
+    assert await told() == ([], ["db"], usual)
+    modules.place("db", False)
+    assert await told() == (["db"], [], usual)
+    modules.place("db", True)
+    assert await told() == ([], [], usual)
+    engine.vips_at = spare
+    modules.wake()
+    assert await told() == ([], [], spare)
+    running.cancel()
+    with suppress(asyncio.CancelledError):
+        await running
