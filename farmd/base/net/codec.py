@@ -8,7 +8,7 @@ Exceptions stand in `Annotated`: a `WireName`, a `WireForm`, or one of the marks
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from functools import cache, partial
 from pathlib import Path
@@ -53,6 +53,14 @@ def from_json(hint: type[_T], data: Any, *, is_strict: bool = False) -> _T:
     `is_strict`: also check the type of each integer, string and boolean.
     """
     return cast(_T, _form(cast(Any, hint), is_strict).read(data))
+
+
+def partial_form(kind: type, names: str, **hints: Any) -> WireForm:
+    """Return the form of a dataclass of which only the fields `names` travel, in that order.
+
+    `hints` replace the hints of single fields, so the dataclass need not know of this module.
+    """
+    return _object(kind, False, names.split(), **hints)
 
 
 @cache
@@ -110,10 +118,11 @@ def _row(kind: Any, is_strict: bool) -> WireForm:
     return WireForm(lambda value: write([getattr(value, name) for name in hints]), lambda data: kind(*read(data)))
 
 
-def _object(kind: Any, is_strict: bool) -> WireForm:
-    hints = get_type_hints(kind, include_extras=True)
+def _object(kind: Any, is_strict: bool, names: Sequence[str] = (), /, **other_hints: Any) -> WireForm:
+    hints = get_type_hints(kind, include_extras=True) | other_hints
+    by_name = {field.name: field for field in fields(kind)}
     layout = []
-    for field in fields(kind):
+    for field in (by_name[name] for name in names or by_name):
         marks = getattr(hints[field.name], "__metadata__", ())
         key = next((mark.key for mark in marks if isinstance(mark, WireName)), field.name)
         layout.append((field, key, marks, _form(hints[field.name], is_strict)))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Self
 from farmd.base.errors import FarmError
 from farmd.base.files.durable import replace_file
 from farmd.base.lack import may_be_gone
+from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.net.transport import is_taken
 from farmd.cluster.engine.settings.engine_config import EngineConfig, has_third_vote
 from farmd.cluster.engine.settings.fingerprint import fingerprint
@@ -23,7 +24,6 @@ from farmd.config.farm import reader
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.model.nodes import NodeId
 from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
 
 if TYPE_CHECKING:
@@ -106,17 +106,12 @@ class ConfigStore:
         """What `write_overrides` got last; without the weights if they were set under another configuration."""
         with suppress(OSError, ValueError, LookupError, TypeError):
             data = json.loads(self._overrides.read_text())
-            weights = tuple(map(bytes.fromhex, data["weights"])) if data["file"] == f"{newest:016x}" else ()
-            return Overrides(frozenset(map(NodeId, data["drained"])), weights)
+            return from_json(Overrides, data if data["file"] == f"{newest:016x}" else {"drained": data["drained"]})
         return Overrides()
 
     def write_overrides(self, config_id: ConfigId, overrides: Overrides) -> None:
         """Write them durably. Raises OSError."""
-        data = {
-            "file": f"{config_id:016x}",
-            "drained": sorted(overrides.drained),
-            "weights": [table.hex() for table in overrides.weights],
-        }
+        data = {"file": f"{config_id:016x}", **to_json(overrides)}
         replace_file(self._overrides, json.dumps(data).encode())
 
     def voter_set(self) -> str | None:

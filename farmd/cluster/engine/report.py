@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Annotated, Any, Self
 
-from farmd.base.net.codec import FLAT, ROW, WireForm
+from farmd.base.net.codec import FLAT, ROW, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.compat.sentences import engine_warning
@@ -69,7 +69,7 @@ class EngineReport:
     """Of the part of the configuration that the engine runs with: a daemon with another one replaces the engine."""
     phase: str
     exclusive: bool
-    view: Annotated[View, WireForm(_encode_view, _decode_view)] | None
+    view: Annotated[View, _VIEW] | None
     started: bool
     view_since_ns: int
     deadline_ns: int
@@ -133,40 +133,9 @@ def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:
 
 
 def _decode_voters(data: list[Any] | None) -> VoterSetStatus:
-    return (
-        VoterSetStatus()
-        if data is None
-        else VoterSetStatus(read_voter_set(data[0]), data[1], frozenset(map(NodeId, data[2])))
-    )
-
-
-def _encode_view(view: View) -> dict[str, Any]:
-    return {
-        "ballot": [view.ballot.counter, view.ballot.proposer, view.ballot.boot],
-        "members": sorted(view.members),
-        "drained": sorted(view.drained),
-        "weights": [_pack(table) for table in view.weights],
-        "owners": [_pack(owners) for owners in view.owners],
-        "hindered": [sorted(nodes) for nodes in view.hindered],
-        "file": view.config_id,
-        "lacking": sorted(view.lacking),
-        "departures": [sorted(view.departures.waiting), sorted(view.departures.drained)],
-    }
-
-
-def _decode_view(data: dict[str, Any]) -> View:
-    counter, proposer, boot = data["ballot"]
-    return View(
-        ballot=Ballot(counter, NodeId(proposer), BootId(boot)),
-        members=frozenset(map(NodeId, data["members"])),
-        drained=frozenset(map(NodeId, data["drained"])),
-        weights=tuple(_unpack(text) for text in data["weights"]),
-        owners=tuple(_unpack(text) for text in data["owners"]),
-        hindered=tuple(frozenset(map(NodeId, nodes)) for nodes in data["hindered"]),
-        config_id=ConfigId(data["file"]),
-        lacking=frozenset(map(NodeId, data["lacking"])),
-        departures=Departures(*(frozenset(map(NodeId, nodes)) for nodes in data["departures"])),
-    )
+    if data is None:
+        return VoterSetStatus()
+    return VoterSetStatus(read_voter_set(data[0]), data[1], frozenset(map(NodeId, data[2])))
 
 
 # farmd asks several times a second, and the maps seldom change.
@@ -179,6 +148,18 @@ def _pack(raw: bytes) -> str:
 @lru_cache(maxsize=128)
 def _unpack(text: str) -> bytes:
     return zlib.decompress(base64.b64decode(text))
+
+
+_PackedMaps = tuple[Annotated[bytes, WireForm(_pack, _unpack)], ...]
+_VIEW = partial_form(
+    View,
+    "ballot members drained weights owners hindered config_id lacking departures",
+    ballot=Annotated[Ballot, ROW],
+    weights=_PackedMaps,
+    owners=_PackedMaps,
+    config_id=Annotated[ConfigId, WireName("file")],
+    departures=Annotated[Departures, ROW],
+)
 
 
 def _plane(text: str) -> int:

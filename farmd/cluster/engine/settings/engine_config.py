@@ -4,13 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from ipaddress import ip_address
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
+from farmd.base.net.codec import ROW, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.config_id import config_id, placement
-from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, Timing
+from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Timing
 from farmd.model.nodes import NodeId, Role
 from farmd.model.placement import Placed
 from farmd.model.rules import Affinity, Protocol, Rule
@@ -20,6 +21,19 @@ UNWRITTEN = "voters.unwritten"
 """An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""
 VOTE_WANTED = "vote.wanted"
 """An event that is not for people: the daemon should ask for `vote`, which says whether the third vote is wanted."""
+_COPIES = WireForm(
+    lambda copies: [[group, *sorted(nodes)] for group, nodes in copies.items()],
+    lambda rows: {group: frozenset(nodes) for group, *nodes in rows},
+)
+_SETTINGS = partial_form(
+    Settings,
+    "me role voters nodes witnesses weights timing profile third_vote store drain_deadline_ns directed config_id "
+    "groups placement copies",
+    timing=Annotated[Timing, ROW],
+    config_id=Annotated[ConfigId, WireName("file")],
+    placement=tuple[Annotated[Placed, ROW], ...],
+    copies=Annotated[object, _COPIES],
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,22 +83,7 @@ class EngineConfig:
         """As plain JSON values."""
         settings = self.settings
         return {
-            "me": settings.me,
-            "role": settings.role,
-            "voters": sorted(settings.voters),
-            "nodes": sorted(settings.nodes),
-            "witnesses": sorted(settings.witnesses),
-            "weights": [table.hex() for table in settings.weights],
-            "timing": astuple(settings.timing),
-            "profile": settings.profile,
-            "third_vote": settings.third_vote,
-            "store": settings.store,
-            "drain_deadline_ns": settings.drain_deadline_ns,
-            "directed": settings.directed,
-            "file": settings.config_id,
-            "groups": settings.groups,
-            "placement": [astuple(one) for one in settings.placement],
-            "copies": [[group, *sorted(nodes)] for group, nodes in settings.copies.items()],
+            **_SETTINGS.write(settings),
             "rules": [[str(rule.vip), *astuple(rule)[:2], *astuple(rule)[3:]] for rule in self.rules],
             "members": [[node, settings.name(node), *places] for node, places in self.endpoints.addresses.items()],
             "port": self.endpoints.port,
@@ -94,25 +93,7 @@ class EngineConfig:
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> Self:
         """The inverse of `encode`. KeyError, TypeError or ValueError: the daemon speaks another version."""
-        settings = Settings(
-            me=NodeId(data["me"]),
-            role=Role(data["role"]),
-            voters=frozenset(map(NodeId, data["voters"])),
-            nodes=frozenset(map(NodeId, data["nodes"])),
-            witnesses=frozenset(map(NodeId, data["witnesses"])),
-            weights=tuple(map(bytes.fromhex, data["weights"])),
-            timing=Timing(*data["timing"]),
-            profile=Profile(data["profile"]),
-            third_vote=data["third_vote"],
-            store=data["store"],
-            drain_deadline_ns=data["drain_deadline_ns"],
-            directed=data["directed"],
-            config_id=ConfigId(data["file"]),
-            groups=tuple(data["groups"]),
-            placement=tuple(Placed(*one) for one in data["placement"]),
-            copies={group: frozenset(map(NodeId, nodes)) for group, *nodes in data["copies"]},
-            names={NodeId(node): name for node, name, *_ in data["members"]},
-        )
+        settings = replace(_SETTINGS.read(data), names={node: name for node, name, *_ in data["members"]})
         places = {NodeId(node): tuple(places) for node, _, *places in data["members"]}
         rules = tuple(map(_rule, data["rules"]))
         return cls(settings, Endpoints(data["port"], places), rules, bytes.fromhex(data["mac"]) or None)
