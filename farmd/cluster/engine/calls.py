@@ -44,7 +44,7 @@ class GetReport(EngineCall[VersionedReport], name="report"):
 
 
 class TakePauses(EngineCall[SeenPauses], name="pauses"):
-    """Return the longest pauses since the last such call. Since f4aa1ade."""
+    """Return the longest pauses since the last such call. An engine of release 80bd2e1d does not know it."""
 
 
 class Pulse(EngineCall[None], name="pulse"):
