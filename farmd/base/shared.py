@@ -28,10 +28,6 @@ class SharedAnswer(Generic[_T]):
         return await asyncio.shield(self._task)
 
     async def _fresh(self) -> _T:
-        try:
-            answer = await self._ask()
-        except BaseException:
-            self._until_s = 0.0
-            raise
+        answer = await self._ask()  # After an error, `_until_s` stays in the past.
         self._until_s = asyncio.get_running_loop().time() + self._life_s
         return answer

@@ -264,8 +264,7 @@ class Filter:
                 links.prune(self._pin_dir, kept)
                 made = self._attach_one(config, facts, waits=waits)
             if made.reattached and why_fresh:
-                reason = f"{made.reason}; {why_fresh}"
-                made = Attachment(made.interface, made.ifindex, made.mode, reason, made.reattached)
+                made = replace(made, reason=f"{made.reason}; {why_fresh}")
             found.append(made)
         links.prune(self._pin_dir, kept)
         self.attachments = tuple(found)

@@ -16,18 +16,16 @@ from array import array
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address, IPv6Address
 from itertools import compress
 from pathlib import Path
 
 from farmd.base import programs
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.kernel import FilterLink, Map, Program, kernel_error
-from farmd.model.rules import Address, ClientConnection, Protocol, RuleBook
+from farmd.filter.kernel import FilterLink, Map, Program, end_link, kernel_error, linked_program
+from farmd.model.rules import ClientConnection, Protocol, RuleBook, unmapped
 
-_SLOT = struct.Struct("=Q16s16sHHI")
-"""struct farm_connection."""
-_PORTS = struct.Struct("!HH")
+_SLOT = struct.Struct("!8x16s16sHH4x")
+"""The addresses and ports of a struct farm_connection."""
 _OPEN = 44
 """Where `is_open` begins."""
 LOOPBACK = 1
@@ -35,8 +33,8 @@ LOOPBACK = 1
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
 TIE = f"{_MARK}0"
-"""The pin that keeps the tc filter going (`ebpf/tie.h`). To release 80bd2e1d it is the mark of an interface
-that is not theirs, and remove it."""
+"""The pin that keeps the tc filter going (`ebpf/tie.h`). Release 80bd2e1d takes it for the mark of an interface
+that it does not use, and removes it."""
 _QDISC = "qdisc-"
 """Such links also name the interfaces on which farmd has made the qdisc `clsact`."""
 _NOT_ATTACHED = "the filter for outgoing packets cannot be attached"
@@ -61,7 +59,7 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
 
     Before Linux 6.6 the qdisc `ingress` leaves no place for it. That is no error here: `absent` tells.
     """
-    if _is_at_tcx(ifindex, pin_dir):
+    if linked_program(_tcx_pin(ifindex, pin_dir), ifindex):
         with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
             link.update(program)
         return
@@ -84,7 +82,7 @@ def note_qdisc(ifindex: int, pin_dir: Path) -> None:
 
 def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Move the fence to tcx, before all other programs. Does nothing before Linux 6.6. Raises KernelError."""
-    _leave_tcx(ifindex, pin_dir)
+    end_link(_tcx_pin(ifindex, pin_dir))
     lib.farm_log_start()
     if (fd := lib.farm_tcx_link_create(program.fd, ifindex, lib.TCX_EGRESS)) >= 0:
         with FilterLink(fd) as link:
@@ -96,7 +94,7 @@ def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
 
 def take_away(ifindex: int, pin_dir: Path) -> None:
     """Detach the fence, and remove the qdisc that was made for it. No error if there is none, or no such interface."""
-    _leave_tcx(ifindex, pin_dir)
+    end_link(_tcx_pin(ifindex, pin_dir))
     lib.farm_log_start()
     lib.farm_fence_detach(ifindex)
     if (note := pin_dir / f"{_QDISC}{ifindex}").is_symlink():
@@ -119,18 +117,6 @@ def _tc(*words: str) -> str:
 def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:
     """Without a pinned link, to find a program at tcx again would need CAP_SYS_ADMIN."""
     return pin_dir / f"tcx-{ifindex}"
-
-
-def _is_at_tcx(ifindex: int, pin_dir: Path) -> bool:
-    with suppress(FileNotFoundError), FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
-        return link.target()[1] == ifindex
-    return False
-
-
-def _leave_tcx(ifindex: int, pin_dir: Path) -> None:
-    with suppress(FileNotFoundError), FilterLink.get(pin := _tcx_pin(ifindex, pin_dir)) as link:
-        link.detach()
-        pin.unlink()
 
 
 def marked(pin_dir: Path) -> set[int]:
@@ -176,7 +162,7 @@ def absent(pin_dir: Path) -> dict[int, str]:
     return {
         index: name
         for index, name in wanted(pin_dir).items()
-        if not (lib.farm_fence_acts(index) or _is_at_tcx(index, pin_dir))
+        if not (lib.farm_fence_acts(index) or linked_program(_tcx_pin(index, pin_dir), index))
     }
 
 
@@ -199,15 +185,9 @@ def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list
         # A failover waits for this, and most slots are empty.
         are_open = array("I", memory[:])[_OPEN // 4 :: _SLOT.size // 4]
         for at in compress(range(0, len(memory), _SLOT.size), are_open):
-            _, client, vip, client_port, vip_port, _ = _SLOT.unpack_from(memory, at)
-            ports = _PORTS.unpack(struct.pack("=HH", client_port, vip_port))
-            if rules.find(address := _address(vip), Protocol.TCP, ports[1]) is not None:
+            client, vip, client_port, vip_port = _SLOT.unpack_from(memory, at)
+            if rules.find(address := unmapped(vip), Protocol.TCP, vip_port) is not None:
                 if not keep:
                     memory[at + _OPEN : at + _SLOT.size] = bytes(_SLOT.size - _OPEN)
-                found.append(ClientConnection(_address(client), ports[0], address, ports[1]))
+                found.append(ClientConnection(unmapped(client), client_port, address, vip_port))
     return found
-
-
-def _address(raw: bytes) -> Address:
-    whole = IPv6Address(raw)
-    return IPv4Address(raw[12:]) if whole.ipv4_mapped else whole

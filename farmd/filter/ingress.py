@@ -13,7 +13,7 @@ from pathlib import Path
 
 from farmd.filter import fence
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.kernel import FilterLink, Program, kernel_error
+from farmd.filter.kernel import FilterLink, Program, end_link, kernel_error, linked_program
 
 _NOT_ATTACHED = "the filter cannot be attached to tc ingress"
 _REMEDY = (
@@ -58,10 +58,7 @@ def program_on(ifindex: int, pin_dir: Path) -> int:
     if pin.is_symlink():
         lib.farm_log_start()
         return int(lib.farm_ingress_program(ifindex))
-    with suppress(FileNotFoundError), FilterLink.get(pin) as link:
-        number, target = link.target()
-        return number if target == ifindex else 0
-    return 0
+    return linked_program(pin, ifindex)
 
 
 def take_away(ifindex: int, pin_dir: Path) -> None:
@@ -72,10 +69,9 @@ def take_away(ifindex: int, pin_dir: Path) -> None:
     if pin.is_symlink():
         lib.farm_log_start()
         lib.farm_ingress_detach(ifindex)
+        pin.unlink()
     else:
-        with FilterLink.get(pin) as link:
-            link.detach()
-    pin.unlink()
+        end_link(pin)
 
 
 def _put_at_tcx(program: Program, ifindex: int, pin: Path) -> bool:

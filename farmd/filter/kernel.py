@@ -6,7 +6,8 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -30,11 +31,6 @@ def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dm
     log = [line for line in ffi.string(lib.farm_log()).decode(errors="replace").splitlines() if line.strip()]
     detail = "; ".join(log[-6:])
     return BPF_CALL_FAILED.error(subject=subject, what=what, cause=os.strerror(number), log=detail, remedy=next_step)
-
-
-def no_filter(pin_dir: Path) -> FarmError:
-    """`pin_dir` has no filter."""
-    return NO_FILTER_PINNED.error(pin_dir=pin_dir)
 
 
 class Descriptor:
@@ -85,7 +81,7 @@ def open_pin(kind: type[_D], path: Path) -> _D:
     try:
         return kind.get(path)
     except FileNotFoundError as error:
-        raise no_filter(path.parent) from error
+        raise NO_FILTER_PINNED.error(pin_dir=path.parent) from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +200,21 @@ class FilterLink(Descriptor):
             raise kernel_error("BPF link", ffi.errno, "cannot be detached")
 
 
+def linked_program(pin: Path, ifindex: int) -> int:
+    """The number of the program that the link at `pin` keeps on this interface; 0 if there is none."""
+    with suppress(FileNotFoundError), FilterLink.get(pin) as link:
+        number, target = link.target()
+        return number if target == ifindex else 0
+    return 0
+
+
+def end_link(pin: Path) -> None:
+    """Detach the link at `pin`, and remove the pin. No error if there is none."""
+    with suppress(FileNotFoundError), FilterLink.get(pin) as link:
+        link.detach()
+        pin.unlink()
+
+
 @dataclass(frozen=True, slots=True)
 class XdpPresence:
     """Numbers of the XDP programs on an interface, by mode; 0 = none."""
@@ -255,8 +266,7 @@ class Loaded:
 
 def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loaded:
     """Load `programs` of an object file, with the maps in `reuse` for new ones. Names are those of the C source."""
-    handle = _open(path)
-    try:
+    with _open(path) as handle:
         _reuse(handle, reuse)
         _select(handle, programs)
         if (error := lib.bpf_object__load(handle)) < 0:
@@ -265,14 +275,11 @@ def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loa
             {name: Map(os.dup(lib.bpf_map__fd(entry))) for name, entry in _maps(handle)},
             {name: Program(os.dup(_program_fd(handle, name))) for name in programs},
         )
-    finally:
-        lib.bpf_object__close(handle)
 
 
 def declared_maps(path: Path) -> dict[str, MapShape]:
     """The maps that an object file declares; loads nothing."""
-    handle = _open(path)
-    try:
+    with _open(path) as handle:
         return {
             name: MapShape(
                 int(lib.bpf_map__type(entry)),
@@ -282,11 +289,10 @@ def declared_maps(path: Path) -> dict[str, MapShape]:
             )
             for name, entry in _maps(handle)
         }
-    finally:
-        lib.bpf_object__close(handle)
 
 
-def _open(path: Path) -> Any:
+@contextmanager
+def _open(path: Path) -> Iterator[Any]:
     try:
         image = path.read_bytes()
     except OSError as refused:
@@ -295,7 +301,10 @@ def _open(path: Path) -> Any:
     handle = lib.bpf_object__open_mem(ffi.from_buffer(image), len(image), ffi.NULL)
     if handle == ffi.NULL:
         raise kernel_error(str(path), ffi.errno, "this is not a compiled filter", FILTER_UNREADABLE.remedy)
-    return handle
+    try:
+        yield handle
+    finally:
+        lib.bpf_object__close(handle)
 
 
 def capabilities() -> int:
@@ -327,16 +336,12 @@ def _select(handle: Any, programs: tuple[str, ...]) -> None:
         lib.bpf_program__set_autoload(entry, ffi.string(lib.bpf_program__name(entry)).decode() in programs)
 
 
-def _maps(handle: Any) -> list[tuple[str, Any]]:
-    found = []
-    entry = lib.bpf_object__next_map(handle, ffi.NULL)
-    while entry != ffi.NULL:
-        name = ffi.string(lib.bpf_map__name(entry)).decode()
-        name = name.removeprefix(_VARIABLE)
+def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
+    entry = ffi.NULL
+    while (entry := lib.bpf_object__next_map(handle, entry)) != ffi.NULL:
+        name = ffi.string(lib.bpf_map__name(entry)).decode().removeprefix(_VARIABLE)
         if name.startswith("farm_"):  # not .rodata and the like
-            found.append((name, entry))
-        entry = lib.bpf_object__next_map(handle, entry)
-    return found
+            yield name, entry
 
 
 def _program_fd(handle: Any, name: str) -> int:

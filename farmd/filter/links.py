@@ -17,7 +17,15 @@ from farmd.base.errors import FarmError, KernelError
 from farmd.config.farm.values import AttachMode
 from farmd.filter import fence, ingress
 from farmd.filter._libbpf import lib
-from farmd.filter.kernel import FilterLink, Program, kernel_error, program_name, xdp_presence
+from farmd.filter.kernel import (
+    FilterLink,
+    Program,
+    end_link,
+    kernel_error,
+    linked_program,
+    program_name,
+    xdp_presence,
+)
 from farmd.findings.catalogue.interfaces import NATIVE_MODE_ON_BOND, NATIVE_MODE_REFUSED, XDP_TAKEN
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
 from farmd.model.interfaces import InterfaceFacts
@@ -147,7 +155,7 @@ def prune(pin_dir: Path, keep: frozenset[int]) -> None:
     for ifindex in fence.filtered(pin_dir) - keep:
         ingress.take_away(ifindex, pin_dir)  # Before the fence, whose qdisc goes only if it is empty.
         fence.take_away(ifindex, pin_dir)
-        _end_link(pin_dir, ifindex)
+        end_link(link_pin(pin_dir, ifindex))
         _failure_note(pin_dir, ifindex).unlink(missing_ok=True)
 
 
@@ -180,12 +188,12 @@ def _put(
         return
     if mode is AttachMode.TC:
         ingress.put(programs.tc, ifindex, pin_dir)
-        _end_link(pin_dir, ifindex)
+        end_link(link_pin(pin_dir, ifindex))
         return
     if before in _FLAGS:
         with suppress(KernelError):  # An interface takes one XDP program, so tc stands in.
             ingress.put(programs.tc, ifindex, pin_dir)
-    _end_link(pin_dir, ifindex)
+    end_link(link_pin(pin_dir, ifindex))
     with _create(programs.xdp, facts, mode) as link:
         link.pin(link_pin(pin_dir, ifindex))
     if before:
@@ -194,15 +202,7 @@ def _put(
 
 
 def _has_link(pin_dir: Path, ifindex: int) -> bool:
-    with suppress(FileNotFoundError), FilterLink.get(link_pin(pin_dir, ifindex)) as link:
-        return link.target()[1] == ifindex
-    return False
-
-
-def _end_link(pin_dir: Path, ifindex: int) -> None:
-    with suppress(FileNotFoundError), FilterLink.get(pin := link_pin(pin_dir, ifindex)) as link:
-        link.detach()
-        pin.unlink()
+    return bool(linked_program(link_pin(pin_dir, ifindex), ifindex))
 
 
 def _failure_note(pin_dir: Path, ifindex: int) -> Path:

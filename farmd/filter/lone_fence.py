@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Collection
+from contextlib import closing
 from pathlib import Path
 
 from farmd.filter import bpffs, fence, waiting
@@ -59,8 +60,7 @@ def acts(pins: Path) -> bool:
 
 def _load(pin_dir: Path, image: str) -> None:
     folder = waiting.folder(pin_dir)
-    loaded = load(OBJECT, {}, FENCE_PROGRAMS)
-    try:
+    with closing(load(OBJECT, {}, FENCE_PROGRAMS)) as loaded:
         # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.
         fence.put(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)
         fence.take_away(fence.LOOPBACK, pin_dir)
@@ -70,5 +70,3 @@ def _load(pin_dir: Path, image: str) -> None:
         for name in ("fence", "renew"):
             loaded.programs[f"farm_{name}"].pin(folder / name)
         (folder / waiting.IMAGE).symlink_to(image)
-    finally:
-        loaded.close()

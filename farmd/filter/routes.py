@@ -42,13 +42,9 @@ class KernelRoutes:
         """
         if not 0 <= place < _INTERFACES or not 0 <= node < MAX_NODES or len(mac) != 6:
             raise ValueError(f"no MAC address of a node: interface {place}, node {node}, {len(mac)} bytes")
-        word = memoryview(self._macs).cast("Q")
-        try:
-            word[place * MAX_NODES + node] = int.from_bytes(
-                mac + _READS_TTL if reads_ttl and any(mac) else mac, "little"
-            )
-        finally:
-            word.release()
+        entry = mac + _READS_TTL if reads_ttl and any(mac) else mac
+        with memoryview(self._macs).cast("Q") as words:
+            words[place * MAX_NODES + node] = int.from_bytes(entry, "little")
 
     def macs_of(self, node: NodeId) -> set[bytes]:
         """Where `node` is known to be, on any of our interfaces."""

@@ -16,10 +16,9 @@ from pathlib import Path
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.model.buckets import BUCKETS
-from farmd.model.rules import PROTOCOL_NUMBER, Address, ClientConnection, Protocol
+from farmd.model.rules import PROTOCOL_NUMBER, ClientConnection, Protocol, mapped
 
 _MOST = int(lib.FARM_SESSIONS)
-_MAPPED = bytes(10) + b"\xff\xff"
 _LASTS_NS = int(lib.FARM_SESSION_S) * 10**9
 PROBE_PORTS = range(int(lib.FARM_PROBE_PORT), 1 << 16)
 """The source ports of probes. They are above the ports that Linux gives to its own clients."""
@@ -96,14 +95,9 @@ def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
     return (known.here, known.syn) if is_known else (0, 0)
 
 
-def _wide(address: Address) -> bytes:
-    """The 16 bytes of `struct farm_address`."""
-    return address.packed if address.version == 6 else _MAPPED + address.packed
-
-
 def _key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
-    folded = reduce(xor, struct.unpack("=8H", _wide(ends.vip)))  # as find_session() in ebpf/sessions.h does
+    folded = reduce(xor, struct.unpack("=8H", mapped(ends.vip)))  # as find_session() in ebpf/sessions.h does
     key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": PROTOCOL_NUMBER[protocol]})
-    ffi.memmove(ffi.addressof(key, "client"), _wide(ends.client), 16)
+    ffi.memmove(ffi.addressof(key, "client"), mapped(ends.client), 16)
     key.client_port, key.vip_port = socket.htons(ends.client_port), socket.htons(ends.vip_port)
     return key

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Any, Self
 
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.kernel import Map, kernel_error, no_filter, open_pin
+from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
+from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from farmd.findings.catalogue.tools import TRACE_RUNNING
 
 HEAD_BYTES = int(lib.FARM_SAMPLE_HEAD)
@@ -78,7 +79,7 @@ class Tap:
         try:
             self._lock = os.open(pin_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            raise no_filter(pin_dir) from error
+            raise NO_FILTER_PINNED.error(pin_dir=pin_dir) from error
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:

@@ -148,6 +148,17 @@ def with_listeners(rules: Sequence[Rule]) -> list[Rule]:
     return [rule for rule in rules if rule.index not in idle]
 
 
+def mapped(address: Address) -> bytes:
+    """The 16 bytes of an address in IPv6 form (IPv4: ::ffff:a.b.c.d)."""
+    return address.packed if address.version == 6 else bytes(10) + b"\xff\xff" + address.packed
+
+
+def unmapped(packed: bytes) -> Address:
+    """The inverse of `mapped`."""
+    address = IPv6Address(packed)
+    return address.ipv4_mapped or address
+
+
 def at_port(address: Address | str, port: object) -> str:
     """An address with a port, as URLs have it: `192.0.2.1:80`, `[2001:db8::1]:80`."""
     return f"[{address}]:{port}" if ":" in str(address) else f"{address}:{port}"

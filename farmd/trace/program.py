@@ -12,7 +12,7 @@ from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
 from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_HIDDEN
-from farmd.model.rules import MAX_VIPS, Address
+from farmd.model.rules import MAX_VIPS, Address, mapped
 from farmd.trace.btf import Types
 
 HEAD_BYTES = 160
@@ -129,11 +129,6 @@ def client_words(network: IPv4Network | IPv6Network | None) -> tuple[tuple[int, 
     bits = network.prefixlen + (96 if network.version == 4 else 0)
     mask = (((1 << bits) - 1) << (128 - bits)).to_bytes(16, "big")
     return _words(mask), _words(mapped(network.network_address))
-
-
-def mapped(address: Address) -> bytes:
-    """The 16 bytes of an address in IPv6 form (IPv4: ::ffff:a.b.c.d)."""
-    return address.packed if address.version == 6 else bytes(10) + b"\xff\xff" + address.packed
 
 
 def _words(packed: bytes) -> tuple[int, int]:

@@ -6,9 +6,8 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from enum import IntEnum
-from ipaddress import IPv6Address
 
-from farmd.model.rules import Address
+from farmd.model.rules import unmapped
 from farmd.trace.packets import Packet
 from farmd.trace.program import HEAD_BYTES, RecordKind
 
@@ -45,9 +44,4 @@ def decode(raw: bytes) -> TraceRecord:
 def connection(head: bytes) -> Packet:
     """The TCP connection in a record of form TUPLE, as a packet of this node's: from its own side to the other."""
     source, target, source_port, target_port = _TUPLE.unpack_from(head)
-    return Packet(_address(source), source_port, _address(target), target_port, "tcp", "")
-
-
-def _address(packed: bytes) -> Address:
-    address = IPv6Address(packed)
-    return address.ipv4_mapped or address
+    return Packet(unmapped(source), source_port, unmapped(target), target_port, "tcp", "")

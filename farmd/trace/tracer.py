@@ -26,7 +26,7 @@ from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
 from farmd.findings.catalogue.api import NO_SUCH_VIP
 from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_UNREADABLE, NO_FILTER_TO_TRACE, PROBES_NOT_ATTACHED
 from farmd.host.net import interfaces
-from farmd.model.rules import Address
+from farmd.model.rules import Address, mapped
 from farmd.trace import btf, loader, program
 from farmd.trace.pcap import PcapFile
 from farmd.trace.places import ClientPlaces
@@ -105,13 +105,13 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...],
             raise PROBES_NOT_ATTACHED.error(cause=error) from error
     table = probes["vips"]
     for vip in vips:
-        table[table.Key.from_buffer_copy(program.mapped(vip))] = ctypes.c_uint8(1)
+        table[table.Key.from_buffer_copy(mapped(vip))] = ctypes.c_uint8(1)
     return probes, headers
 
 
 def _wanted_packets(options: TraceRequest) -> WantedPackets:
     mask, client = (struct.pack("=QQ", *words) for words in program.client_words(options.client))
-    vip = bytes(16) if options.vip is None else program.mapped(options.vip)
+    vip = bytes(16) if options.vip is None else mapped(options.vip)
     return WantedPackets(options.verdicts, mask, client, vip, options.rate)
 
 

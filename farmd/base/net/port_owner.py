@@ -65,10 +65,8 @@ def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:
 
 def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
     """Inodes of the sockets in the lines of /proc/net/udp, tcp6 or the like that are bound there or to any address."""
-    packed = address.packed
-    words = struct.unpack(f">{len(packed) // 4}I", packed)
     # The kernel prints each 32-bit word of the address as a number of this machine.
-    there = "".join(f"{int.from_bytes(word.to_bytes(4, 'big'), 'little'):08X}" for word in words)
+    there = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("<I", address.packed))
     places = {f"{there}:{port:04X}", f"{'0' * len(there)}:{port:04X}"}
     rows = (line.split() for line in lines)
     return [int(row[9]) for row in rows if len(row) > 9 and row[1] in places]

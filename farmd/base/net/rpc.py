@@ -25,6 +25,7 @@ from typing import Any, Self
 from farmd.base.clock import utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, reason_and_file
 from farmd.base.net.rpc_format import Message, answer_line, event_line, opened, request_line
+from farmd.base.tasks import Tasks
 
 LINE_LIMIT = 4 << 20
 """Longest line in bytes: a report of the engine with 17 shared groups has about 100 kB."""
@@ -50,19 +51,15 @@ class Line:
         self._writer = writer
         self._peer = peer
         sock: socket.socket = writer.get_extra_info("socket")
-        self._pid: int
-        (self._pid,) = struct.unpack_from("=i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+        self.pid: int
+        """The process at the other end, or that was there."""
+        (self.pid,) = struct.unpack_from("=i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
         self._numbers = itertools.count(1)
         self._waiting: dict[int, asyncio.Future[Message | FarmError]] = {}
         self.lost = asyncio.Event()
         """Set once the process at the other end is gone."""
         self.answers = 0
         """How many answers have come, also those that came too late."""
-
-    @property
-    def pid(self) -> int:
-        """The process at the other end, or that was there."""
-        return self._pid
 
     @classmethod
     async def connect(cls, path: Path, peer: str) -> Self | None:
@@ -161,9 +158,9 @@ class Line:
 
     def end(self) -> None:
         """Kill the process at the other end. As long as the line is up, its number belongs to nobody else."""
-        if not self.lost.is_set() and self._pid != os.getpid():
+        if not self.lost.is_set() and self.pid != os.getpid():
             with suppress(ProcessLookupError):
-                os.kill(self._pid, signal.SIGKILL)
+                os.kill(self.pid, signal.SIGKILL)
 
     def _gone(self) -> DaemonUnreachable:
         return DaemonUnreachable(self._peer, "its process ended", "farmd starts a new one; look again in a few seconds")
@@ -178,7 +175,7 @@ class LineServer:
         self._callers: dict[asyncio.StreamWriter, asyncio.Task[None] | None] = {}
         self.missed: deque[Message] = deque(maxlen=_KEPT_EVENTS)
         """Events that no caller has got yet."""
-        self._answering: set[asyncio.Task[None]] = set()
+        self._answering = Tasks()
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
@@ -189,8 +186,7 @@ class LineServer:
         """
         old_mask = os.umask(0o177)
         try:
-            with suppress(FileNotFoundError):
-                self._path.unlink()
+            self._path.unlink(missing_ok=True)
             self._server = await asyncio.start_unix_server(self._serve, path=str(self._path), limit=LINE_LIMIT)
         except OSError as error:
             step = "Create its folder, or choose another place"
@@ -221,8 +217,7 @@ class LineServer:
         with suppress(TimeoutError):
             async with asyncio.timeout(_FAREWELL_S):
                 await asyncio.gather(*(task for task in self._callers.values() if task is not None))
-        with suppress(FileNotFoundError):
-            self._path.unlink()
+        self._path.unlink(missing_ok=True)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._callers[writer] = asyncio.current_task()
@@ -246,9 +241,7 @@ class LineServer:
         except FarmError as error:
             answer = error
         if isawaitable(answer):
-            task = asyncio.create_task(self._finish(writer, request["n"], answer))
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._answering.start(self._finish(writer, request["n"], answer))
         else:
             writer.write(answer_line(request["n"], answer))
             await writer.drain()

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 from farmd.base.errors import KernelError, reason
+from farmd.base.files.handles import scoped
 
 _ROOT = Path("/proc/sys/net")
 _LONGEST = 4096
@@ -16,11 +17,8 @@ def read(name: str) -> int | None:
     """The number in a setting such as `ipv4/conf/all/arp_ignore`; None if this kernel or namespace has none."""
     try:
         # Not by pathlib and a text file: those cost far more, and farmd reads several settings each second.
-        file = os.open(f"{_ROOT}/{name}", os.O_RDONLY)
-        try:
+        with scoped(os.open(f"{_ROOT}/{name}", os.O_RDONLY)) as file:
             return int(os.read(file, _LONGEST))
-        finally:
-            os.close(file)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError) as error:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from farmd.base.files.handles import scoped
 from farmd.config.farm.values import LEASE_MS, TIMINGS, Timing
 
 _USUAL = TIMINGS["default"]
@@ -42,9 +43,7 @@ class PromiseFile:
             return
         until_ns = now_ns + replace(_USUAL, lease_ns=longest_ns).promise_ns
         if until_ns > self._until_ns:
-            file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)  # Not truncated: a kill leaves the old time.
-            try:
+            # Not truncated: a kill leaves the old time.
+            with scoped(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)) as file:
                 os.write(file, (until_ns + _AHEAD_NS).to_bytes(8))
-            finally:
-                os.close(file)
             self._until_ns = until_ns + _AHEAD_NS

@@ -33,7 +33,10 @@ def go_realtime() -> tuple[Finding, ...]:
     refused = []
     if why := run_first():
         refused.append(NO_REAL_TIME(cause=why))
-        _take_best_nice(refused)
+        try:
+            os.setpriority(os.PRIO_PROCESS, 0, -20)
+        except OSError as error:
+            refused.append(NO_PRIORITY(cause=reason(error)))
     if why := lock_memory():
         refused.append(MEMORY_NOT_LOCKED(cause=why))
     gc.collect()
@@ -80,10 +83,3 @@ class OverloadGuard:
     @property
     def _is_counting(self) -> bool:
         return self._next_ns > self._since_ns
-
-
-def _take_best_nice(refused: list[Finding]) -> None:
-    try:
-        os.setpriority(os.PRIO_PROCESS, 0, -20)
-    except OSError as error:
-        refused.append(NO_PRIORITY(cause=reason(error)))

@@ -236,9 +236,8 @@ class Election:
         ):
             return base if self._blocked else state.quickest_voter_set(now_ns)
         if asked.since == ballot and asked != base and asked in self._refusers.values():
-            return (
-                asked  # Some disk has this voter set. With a new voter set each time, slow disks would never catch up.
-            )
+            # Some disk has this voter set. With a new voter set each time, slow disks would never catch up.
+            return asked
         proven = base == state.view.voter_set and state.proven == base.since
         if strays:  # These sets never came into force. A disk gives such a voter set up for a newer voter set that did.
             if any(voter_set.since > base.since for voter_set in strays):

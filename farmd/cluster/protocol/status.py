@@ -29,9 +29,8 @@ class MemberStates:
             self._differs_since_ns = None
         elif self._differs_since_ns is None:
             self._differs_since_ns = now_ns
-        if (
-            state.view.voter_set != self._voter_set
-        ):  # A write of the next voter set may follow without a gap that heartbeats show.
+        # A write of the next voter set may follow without a gap that heartbeats show.
+        if state.view.voter_set != self._voter_set:
             self._voter_set, self._writing_since_ns = state.view.voter_set, {}
         self._writing_since_ns = {node: self._writing_since_ns.get(node, now_ns) for node in _writing(state, now_ns)}
         for node in sorted(state.settings.everyone):

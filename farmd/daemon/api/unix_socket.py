@@ -16,6 +16,7 @@ from pathlib import Path
 from starlette.types import ASGIApp
 
 from farmd.base.errors import FarmError, reason
+from farmd.base.files.handles import scoped
 from farmd.base.net.accepting import BACKLOG
 from farmd.base.net.httpd import ClientLimits, HttpServer, inherited, pass_on, passed_on
 from farmd.findings.catalogue.api import API_SOCKET_NOT_MADE
@@ -92,14 +93,12 @@ def _lock(path: Path) -> Iterator[None]:
         lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise _cannot(path, error) from error
-    try:
+    with scoped(lock):
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise API_SOCKET_IN_USE.error(path=path) from error
         yield
-    finally:
-        os.close(lock)
 
 
 def _remove_stale(path: Path) -> None:

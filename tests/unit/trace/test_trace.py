@@ -22,6 +22,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.client import Client
 from farmd.filter.reasons import Reason, Verdict
 from farmd.filter.tap import Sample
+from farmd.model.rules import mapped
 from farmd.trace import program
 from farmd.trace.packets import Packet, read_frame, read_ip
 from farmd.trace.pcap import PcapFile
@@ -95,9 +96,7 @@ def sample_of(
 
 
 def tuple_record(kind: RecordKind, local: str, port: int, remote: str, remote_port: int) -> TraceRecord:
-    head = b"".join(program.mapped(ip_address(text)) for text in (local, remote)) + struct.pack(
-        "=HH", port, remote_port
-    )
+    head = b"".join(mapped(ip_address(text)) for text in (local, remote)) + struct.pack("=HH", port, remote_port)
     return decode(raw_record(kind, head, Form.TUPLE))
 
 
@@ -271,7 +270,7 @@ def test_clients_are_compared_as_the_probes_do(client: str, inside: str, outside
     mask, value = program.client_words(ip_network(client))
 
     def matches(text: str) -> bool:
-        words = struct.unpack("=QQ", program.mapped(ip_address(text)))
+        words = struct.unpack("=QQ", mapped(ip_address(text)))
         return all(word & bits == wanted for word, bits, wanted in zip(words, mask, value, strict=True))
 
     assert matches(inside)

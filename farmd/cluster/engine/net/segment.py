@@ -12,13 +12,14 @@ import socket
 import struct
 from collections.abc import Container, Iterator
 from contextlib import suppress
-from ipaddress import IPv6Address, ip_address
+from ipaddress import ip_address
 
 from farmd.base.clock import boot_ns
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, attach
 from farmd.host.net.routes import local_interface
+from farmd.model.rules import mapped, unmapped
 
 _HEAD = struct.Struct("!4s?16sH")
 """The tag; whether the sender gets no UDP; the sender's address; the length of the datagram, as frames are padded."""
@@ -68,9 +69,8 @@ class SegmentFrames:
         """Send on the interface that has the address `source`."""
         if self._is_on and self.wire is not None:
             own = ip_address(source)
-            wide = own.packed if own.version == 6 else bytes(10) + b"\xff\xff" + own.packed
             with suppress(OSError):  # The interface is down or gone.
-                frame = _HEAD.pack(_TAG, self._lacks_udp, wide, len(datagram)) + datagram
+                frame = _HEAD.pack(_TAG, self._lacks_udp, mapped(own), len(datagram)) + datagram
                 self.wire.sendto(frame, (local_interface(own), ETH_P_FARM, 0, 0, _EVERYBODY))
 
     def receive(self, limit: int, peers: Container[str]) -> Iterator[tuple[bytes, str]]:
@@ -82,7 +82,7 @@ class SegmentFrames:
             except OSError:
                 return
             _, lacks_udp, wide, length = _HEAD.unpack_from(frame)
-            source = str(IPv6Address(wide).ipv4_mapped or IPv6Address(wide))
+            source = str(unmapped(wide))
             if self._is_on and source in peers:
                 self._frame_ns = boot_ns()
                 self._wanted_ns = self._frame_ns if lacks_udp else self._wanted_ns

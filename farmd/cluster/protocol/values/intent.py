@@ -5,9 +5,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from farmd.cluster.protocol.values.requests import (
-    RequestId,
-)
+from farmd.cluster.protocol.values.requests import RequestId
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_DEPARTURES, Departures, View
 

@@ -342,12 +342,10 @@ def _read_propose(reader: Reader) -> Propose:
     requests = [_request_id(reader) for _ in range(count)]
     is_drained = {one.node: one.number for one in requests if one.boot == _UNKNOWN}
     departures = Departures(frozenset(is_drained), frozenset(filter(is_drained.get, is_drained)))
-    config_id, lacking, lease_ns, voter_set = (
-        ConfigId(reader.number()),
-        reader.number(),
-        reader.number(),
-        reader.voter_set(),
-    )
+    config_id = ConfigId(reader.number())
+    lacking = reader.number()
+    lease_ns = reader.number()
+    voter_set = reader.voter_set()
     groups = packing.inflate(reader.rest(), MAX_NODES + BUCKETS + NUMBER.size)
     weights = tuple(group[:MAX_NODES] for group in groups)
     owners = tuple(group[MAX_NODES : -NUMBER.size] for group in groups)
