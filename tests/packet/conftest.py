@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.conftest import missing_privilege
-from tests.packet.rig import Rig
+from tests.packet.rig import CLIENT4, CLIENT6, VIP4, VIP6, Rig
 
 
 @pytest.fixture(scope="module")
@@ -23,3 +23,21 @@ def loaded(request: pytest.FixtureRequest) -> Iterator[Rig]:
 def rig(loaded: Rig) -> Rig:
     loaded.reset()
     return loaded
+
+
+@pytest.fixture(scope="module")
+def local_addresses(loaded: Rig) -> None:
+    """VIPs and clients all live on the node's lo: a connection between them is found like one from outside."""
+    for four, six in ((VIP4, VIP6), (CLIENT4, CLIENT6)):
+        loaded.node.ip(f"addr add {four}/32 dev lo")
+        loaded.node.ip(f"addr add {six}/128 dev lo nodad")
+
+
+@pytest.fixture(params=[4, 6])
+def version(request: pytest.FixtureRequest) -> int:
+    return request.param
+
+
+@pytest.fixture(params=[False, True], ids=["fast lane", "detour"])
+def detour(request: pytest.FixtureRequest) -> bool:
+    return request.param

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import ip_address
@@ -12,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
+from farmd.base.clock import boot_ns
 from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.filter import ingress, links
 from farmd.filter.control import TC_OBJECT, Filter, Probe, purge
@@ -90,21 +90,25 @@ class Rig:
         """Facts of an interface of the node."""
         line = self.node.ip(f"-o link show {name}")
         index, mac = line.split(":")[0], line.split("link/ether ")[1].split()[0]
-        return InterfaceFacts(name, int(index), bytes.fromhex(mac.replace(":", "")), kind, kind, 1500)
+        return InterfaceFacts(name, int(index), mac_bytes(mac), kind, kind, 1500)
 
     def attach(self, settings: FarmConfig | None = None) -> Filter:
         """Attach as the daemon does when it starts."""
         return self.run(Filter.attach, settings or self.config, KEY, [self.facts])
 
+    def configure(self, **changes: object) -> None:
+        """Put the rig's configuration in force, with these changes."""
+        self.run(self.filter.configure, replace(self.config, **changes), KEY, [self.facts])
+
     def reset(self) -> None:
         """Back to a node that owns everything."""
-        self.run(self.filter.configure, self.config, KEY, [self.facts])
+        self.configure()
         self.hold_lease()
         self.state("own")
 
     def hold_lease(self, seconds: float = 3600) -> None:
         """Renew the lease."""
-        self.control.renew(time.clock_gettime_ns(time.CLOCK_BOOTTIME) + round(seconds * 1e9))
+        self.control.renew(boot_ns() + round(seconds * 1e9))
 
     def state(self, name: str, *, buckets: int = ALL_BUCKETS, groups: tuple[int, ...] = (0, 1)) -> None:
         """Put `buckets` into one of `STATES`, and all others into none."""
@@ -161,15 +165,20 @@ def bucket_bit(client: str, port: int = 0) -> int:
     return 1 << bucket_of(KEY, affinity, ip_address(client), port)
 
 
+def mac_bytes(text: str) -> bytes:
+    return bytes.fromhex(text.replace(":", ""))
+
+
 def with_mac(frame: bytes, *, destination: str | None = None, source: str | None = None) -> bytes:
     """`frame` with other Ethernet addresses."""
-    to = bytes.fromhex(destination.replace(":", "")) if destination else frame[:6]
-    by = bytes.fromhex(source.replace(":", "")) if source else frame[6:12]
+    to = mac_bytes(destination) if destination else frame[:6]
+    by = mac_bytes(source) if source else frame[6:12]
     return to + by + frame[12:]
 
 
-def expect(told: Probe, frame: bytes, reason: str | None, rule: int = 0) -> None:
+def expect(rig: Rig, frame: bytes, reason: str | None, rule: int = 0) -> None:
     """Assert reason, rule and verdict, and the frame: readdressed to the node if accepted, else untouched."""
+    told = rig.judge(frame)
     assert (told.reason, told.rule) == (Reason(reason) if reason else None, rule)
     if reason is None:
         assert (told.verdict, told.frame) == ("pass", frame)

@@ -37,7 +37,7 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.planes import Planes
 from farmd.model.view import ConfigId
-from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
+from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
 from tests.packet.test_decision import packet
 from tests.raising import raises_kind
 
@@ -428,13 +428,8 @@ class TestOnTheWire:
 
     @pytest.mark.parametrize(("family", "vip"), [(socket.AF_INET, VIP4), (socket.AF_INET6, VIP6)], ids=["v4", "v6"])
     def test_a_client_connects(self, wired: Rig, family: int, vip: str) -> None:
-        def listen() -> socket.socket:
-            made = socket.socket(family)
-            made.bind((vip, 80))
-            made.listen()
-            return made
-
-        with wired.run(listen) as listening, wired.client.run(socket.socket, family) as client:
+        listening = wired.run(socket.create_server, (vip, 80), family=family)
+        with listening, wired.client.run(socket.socket, family) as client:
             client.settimeout(10)
             client.connect((vip, 80))
             listening.settimeout(10)
@@ -461,7 +456,7 @@ class TestOnTheWire:
                 client.connect((VIP4, 80))  # nobody listens; the node's stack says so
             wire.setblocking(False)
             frames = list(iter(partial(_received, wire), b""))
-        virtual = bytes.fromhex(VIRTUAL_MAC.replace(":", ""))
+        virtual = mac_bytes(VIRTUAL_MAC)
         assert any(virtual in frame for frame in frames)
         assert not any(frame[6:12] == virtual for frame in frames)
 

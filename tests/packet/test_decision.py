@@ -74,8 +74,8 @@ RULE = {
 """Index of the rule by port (0: ICMP) and IP version."""
 
 
-def rows() -> list[tuple[str, str, str]]:
-    lines = [line.split() for line in TABLE.strip().splitlines()]
+def rows(table: str) -> list[tuple[str, str, str]]:
+    lines = [line.split() for line in table.strip().splitlines()]
     return [
         (line[0], state, reason) for line in lines[1:] for state, reason in zip(lines[0][1:], line[1:], strict=True)
     ]
@@ -103,54 +103,47 @@ def packet(kind: str, version: int, port: int = 80, cport: int = CPORT, detour: 
     return bytes(to_vip(version, tcp / Raw(b"hello") if "data" in kind else tcp, detour))
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("port", [80, 8080])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
-@pytest.mark.parametrize(("kind", "state", "reason"), rows())
+@pytest.mark.parametrize(("kind", "state", "reason"), rows(TABLE))
 def test_decision(rig: Rig, kind: str, state: str, reason: str, version: int, port: int, detour: bool) -> None:
     rig.state(state)
     frame = packet(kind, version, port, detour=detour)
     rule = RULE[{"udp": 53, "echo": 0}.get(kind, port), version]
 
-    expect(rig.judge(frame), frame, reason, rule)
+    expect(rig, frame, reason, rule)
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("kind", ["syn", "ack", "udp", "echo"])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 def test_nothing_for_a_vip_passes_when_the_lease_is_over(rig: Rig, kind: str, version: int, detour: bool) -> None:
     rig.control.renew(0)
     frame = packet(kind, version, detour=detour)
 
-    expect(rig.judge(frame), frame, "drop-lease-over")
+    expect(rig, frame, "drop-lease-over")
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize("port", [1, 79, 81, 443, 65535])
 def test_without_a_rule(rig: Rig, port: int, version: int, detour: bool) -> None:
     frame = packet("syn", version, port, detour=detour)
-    expect(rig.judge(frame), frame, "drop-no-rule")
+    expect(rig, frame, "drop-no-rule")
 
-    rig.run(rig.filter.configure, replace(rig.config, drop_without_rule=False), KEY, [rig.facts])
-    expect(rig.judge(frame), frame, "accept-own")
+    rig.configure(drop_without_rule=False)
+    expect(rig, frame, "accept-own")
     rig.state("own", groups=(1,))  # without a rule, group 0 decides
-    expect(rig.judge(frame), frame, "drop-not-owner")
+    expect(rig, frame, "drop-not-owner")
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("protocol", [2, 33, 47, 50, 132])
 def test_other_protocols_have_no_rule(rig: Rig, protocol: int, version: int) -> None:
     ip = IP(src=CLIENT4, dst=VIP4, proto=protocol) if version == 4 else IPv6(src=CLIENT6, dst=VIP6, nh=protocol)
     frame = bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip / Raw(bytes(24)))
 
-    expect(rig.judge(frame), frame, "drop-no-rule")
+    expect(rig, frame, "drop-no-rule")
 
 
 def test_rules_of_the_other_protocol_do_not_count(rig: Rig) -> None:
     frame = bytes(to_vip(4, UDP(sport=CPORT, dport=80)))
 
-    expect(rig.judge(frame), frame, "drop-no-rule")
+    expect(rig, frame, "drop-no-rule")
 
 
 @pytest.mark.parametrize(
@@ -166,7 +159,6 @@ def test_rules_of_the_other_protocol_do_not_count(rig: Rig) -> None:
         ("echo", 0, 6, 0, 0),
     ],
 )
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 def test_the_bucket_is_the_oracles(
     rig: Rig, kind: str, port: int, version: int, group: int, hashed_port: int, detour: bool
 ) -> None:
@@ -175,22 +167,21 @@ def test_the_bucket_is_the_oracles(
     rule = RULE[port, version]
 
     rig.state("own", buckets=bit, groups=(group,))
-    expect(rig.judge(frame), frame, "accept-own", rule)
+    expect(rig, frame, "accept-own", rule)
     rig.state("own", buckets=((1 << 4096) - 1) ^ bit, groups=(group,))
-    expect(rig.judge(frame), frame, "drop-not-owner", rule)
+    expect(rig, frame, "drop-not-owner", rule)
     rig.state("own", groups=(1 - group,))
-    expect(rig.judge(frame), frame, "drop-not-owner", rule)
+    expect(rig, frame, "drop-not-owner", rule)
 
 
 @pytest.mark.parametrize("kind", ["syn", "data", "udp", "echo"])
-@pytest.mark.parametrize("version", [4, 6])
 def test_other_traffic_passes_untouched(rig: Rig, kind: str, version: int) -> None:
     rig.control.renew(0)  # even without a lease
     frame = packet(kind, version)
     own = bytes.fromhex(frame.hex().replace(_packed(version, True), _packed(version, False)))
     assert own != frame
 
-    expect(rig.judge(own), own, None)
+    expect(rig, own, None)
 
 
 def _packed(version: int, vip: bool) -> str:
@@ -203,16 +194,15 @@ def test_an_unknown_interface_is_told(rig: Rig) -> None:
     rig.run(rig.filter.configure, replace(rig.config, interfaces=()), KEY, [])
     frame = packet("syn", 4)
 
-    expect(rig.judge(frame), frame, "drop-no-interface")
+    expect(rig, frame, "drop-no-interface")
 
 
 def test_the_node_never_hears_itself(rig: Rig) -> None:
     for ip in (IP(src=VIP4, dst=VIP4), IPv6(src=VIP6, dst=VIP6)):
         frame = bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip / TCP(sport=1, dport=80, flags="S"))
-        expect(rig.judge(frame), frame, "drop-malformed")
+        expect(rig, frame, "drop-malformed")
 
 
 def test_whatever_mac_it_came_for(rig: Rig) -> None:
     for destination in (VIRTUAL_MAC, "02:00:00:00:00:99", "ff:ff:ff:ff:ff:ff"):
-        frame = with_mac(packet("syn", 4), destination=destination)
-        expect(rig.judge(frame), frame, "accept-own", 1)
+        expect(rig, with_mac(packet("syn", 4), destination=destination), "accept-own", 1)

@@ -354,7 +354,7 @@ def test_a_client_that_gets_past_nat_after_the_second_ack_is_reset(rig: Rig, mon
 
 
 def test_a_node_without_fenced_groups_lets_everything_out(rig: Rig) -> None:
-    rig.run(rig.filter.configure, replace(rig.config, modules=()), KEY, [rig.facts])
+    rig.configure(modules=())
     with connection(rig, FENCED) as (server, client):
         rig.state("none")
         server.sendall(b"late")

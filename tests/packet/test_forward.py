@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -16,6 +15,7 @@ from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, ICMPv6NDOptSrc
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
+from farmd.base.clock import boot_ns
 from farmd.config.farm.values import Delivery
 from farmd.filter import tables
 from farmd.filter._libbpf import lib
@@ -39,12 +39,13 @@ from tests.packet.rig import (
     VIRTUAL_MAC,
     Rig,
     bucket_bit,
+    mac_bytes,
     with_mac,
 )
-from tests.packet.test_decision import RULE
+from tests.packet.test_decision import RULE, rows
 from tests.packet.test_neighbours import arp, solicitation
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("local_addresses")]
 
 OWNER, HOLDER, MACLESS = NodeId(1), NodeId(2), NodeId(3)
 MACS = {OWNER: "02:00:00:00:00:12", HOLDER: "02:00:00:00:00:13"}
@@ -75,22 +76,6 @@ udp      accept-own  accept-fresh-new    sent-to-previous   sent-to-previous
 """A frame on its way along the holders of its bucket. A datagram is there because it belongs to a session."""
 
 
-def rows(table: str) -> list[tuple[str, str, str]]:
-    lines = [line.split() for line in table.strip().splitlines()]
-    return [
-        (line[0], state, reason) for line in lines[1:] for state, reason in zip(lines[0][1:], line[1:], strict=True)
-    ]
-
-
-@pytest.fixture(autouse=True, scope="module")
-def addresses(loaded: Rig) -> None:
-    """VIPs and clients all live on the node's lo, for real sockets."""
-    for address in (f"{VIP4}/32", f"{CLIENT4}/32"):
-        loaded.node.ip(f"addr add {address} dev lo")
-    for address in (f"{VIP6}/128", f"{CLIENT6}/128"):
-        loaded.node.ip(f"addr add {address} dev lo nodad")
-
-
 class DirectedRig:
     """A rig in a directed farm; `rig.judge` as ever."""
 
@@ -98,8 +83,7 @@ class DirectedRig:
         self.rig, self.routes = rig, routes
         self.control, rig.control = rig.control, sending
         rig.hold_lease()
-        config = replace(rig.config, delivery=Delivery.DIRECTED)
-        rig.run(rig.filter.configure, config, KEY, [rig.facts])
+        rig.configure(delivery=Delivery.DIRECTED)
         self.meet(reads_ttl=True)
         self.take(OWNER, HOLDER)
         rig.state("own")
@@ -138,10 +122,6 @@ def directed(loaded: Rig, opened: tuple[KernelRoutes, KernelPlanes]) -> Iterator
 def packet(kind: str, version: int, port: int = 80, *, detour: bool = False) -> bytes:
     """As clients send it who know this node alone."""
     return with_mac(test_decision.packet(kind, version, port, detour=detour), destination=NODE_MAC)
-
-
-def mac_bytes(text: str) -> bytes:
-    return bytes.fromhex(text.replace(":", ""))
 
 
 def marked(frame: bytes, trail: int, node: int = 5) -> bytes:
@@ -195,9 +175,7 @@ def tagged(frame: bytes, tags: int) -> bytes:
     return frame[:12] + bytes.fromhex(tag) + frame[12:]
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("port", [80, pytest.param(8080, marks=pytest.mark.long)])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize("tags", [0, *(pytest.param(tags, marks=pytest.mark.long) for tags in (1, 2))])
 @pytest.mark.parametrize(("kind", "state", "reason"), rows(TABLE))
 def test_frames_of_clients(
@@ -208,8 +186,6 @@ def test_frames_of_clients(
     expect(directed.rig, tagged(packet(kind, version, port, detour=detour), tags), reason, rule)
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize("hops", [1, HOPS - 1])
 @pytest.mark.parametrize(("kind", "state", "reason"), rows(SEARCHING))
 @BOTH_WAYS
@@ -222,8 +198,6 @@ def test_frames_on_their_way_along_the_holders(
     expect(directed.rig, frame, reason, rule, hops + 1)
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize("state", ["held", "none"])
 def test_a_marked_frame_goes_on_up_to_the_bound(directed: DirectedRig, state: str, version: int, detour: bool) -> None:
     directed.rig.state(state)
@@ -235,7 +209,6 @@ def test_a_marked_frame_goes_on_up_to_the_bound(directed: DirectedRig, state: st
         expect(directed.rig, marked(frame, hops | SEARCH), "drop-hop-limit", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("source", [MACS[HOLDER], "02:00:00:00:77:77"], ids=["of a node", "unknown"])
 def test_a_loop_ends_whatever_the_source_address(directed: DirectedRig, version: int, source: str) -> None:
     directed.rig.state("none")
@@ -246,7 +219,6 @@ def test_a_loop_ends_whatever_the_source_address(directed: DirectedRig, version:
     expect(directed.rig, frame, "drop-hop-limit", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("ttl", [0, 1, 2, 63, 64, 127, 159, 176, 255])
 @pytest.mark.parametrize("source", [CLIENT_MAC, MACS[HOLDER]], ids=["client", "node as client or router"])
 def test_a_clients_ttl_does_not_count(directed: DirectedRig, version: int, ttl: int, source: str) -> None:
@@ -257,14 +229,12 @@ def test_a_clients_ttl_does_not_count(directed: DirectedRig, version: int, ttl: 
         expect_sent(directed.rig, frame, "sent-to-owner", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_only_a_node_sends_a_frame_along_the_holders(directed: DirectedRig, version: int) -> None:
     directed.rig.state("none")
     frame = forwarded(packet("syn", version), 1 | SEARCH, CLIENT_MAC)
     expect_sent(directed.rig, frame, "sent-to-owner", RULE[80, version], 2)
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_an_older_node_gets_a_marked_address_and_the_same_packet(directed: DirectedRig, version: int) -> None:
     directed.meet(reads_ttl=False)
     directed.rig.state("none")
@@ -286,14 +256,11 @@ def test_nobody_elses_mark_counts(directed: DirectedRig) -> None:
     expect_sent(directed.rig, stranger, "sent-to-owner", 1)
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_what_is_ours_is_accepted_however_far_it_came(directed: DirectedRig, version: int) -> None:
     for trail in (1, HOPS, 0x7F, HOPS | SEARCH):
         expect(directed.rig, marked(packet("data", version), trail), "accept-own", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize(("state", "kind"), [(s, k) for s in STATES for k in ("syn", "data", "udp")])
 def test_when_nobody_is_known_it_is_dropped_as_ever(
     directed: DirectedRig, state: str, kind: str, version: int, detour: bool
@@ -313,8 +280,6 @@ def test_when_nobody_is_known_it_is_dropped_as_ever(
         expect(directed.rig, frame, told.get((state, kind), accepted), rule)
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 @pytest.mark.parametrize(
     ("state", "kind", "reason"),
     [
@@ -334,7 +299,6 @@ def test_what_came_to_all_nodes_is_not_sent_on(
     expect(directed.rig, frame, reason, RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_before_it_opens_what_it_gained_a_node_looks_for_connections(directed: DirectedRig, version: int) -> None:
     """Others may have the view's START before us, and send us what will be ours."""
     directed.rig.state("none")
@@ -343,16 +307,12 @@ def test_before_it_opens_what_it_gained_a_node_looks_for_connections(directed: D
     expect(directed.rig, marked(packet("syn", version), 1), "drop-not-owner", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 def test_a_node_that_has_not_told_its_mac(directed: DirectedRig, version: int, detour: bool) -> None:
     directed.rig.state("none")
     directed.take(MACLESS, 255)
     expect(directed.rig, packet("syn", version, detour=detour), "drop-mac-unknown", RULE[80, version])
 
 
-@pytest.mark.parametrize("version", [4, 6])
-@pytest.mark.parametrize("detour", [False, True], ids=["fast lane", "detour"])
 def test_without_a_lease_nothing_is_accepted_and_all_else_sent_on(
     directed: DirectedRig, version: int, detour: bool
 ) -> None:
@@ -495,7 +455,6 @@ class TestNeighbours:
 class TestSockets:
     """With a real socket: what is claimed stays, what is not goes on."""
 
-    @pytest.mark.parametrize("version", [4, 6])
     @pytest.mark.parametrize("trail", [0, 1, 2 | SEARCH])
     @BOTH_WAYS
     def test_a_claimed_segment_stays(self, directed: DirectedRig, version: int, trail: int, sent_on) -> None:
@@ -514,7 +473,6 @@ class TestSockets:
             expect(rig, ours, "accept-fresh-socket", rule)
             expect_sent(rig, other, "sent-to-previous", rule, hop)
 
-    @pytest.mark.parametrize("version", [4, 6])
     def test_icmp_errors_look_for_their_connection(self, directed: DirectedRig, version: int) -> None:
         rig, rule = directed.rig, test_sockets.RULE[version]
         with test_sockets.connection(rig, version) as (_, _, cport):
@@ -563,7 +521,6 @@ def test_a_syn_for_a_dead_application_is_sent_to_the_next_owner(directed: Direct
     expect_kept_syn(directed)
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("reads_ttl", [True, False])
 def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig, version: int, reads_ttl: bool) -> None:
     """Its first owner died."""
@@ -575,7 +532,7 @@ def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig,
 def expect_kept_syn(directed: DirectedRig, version: int = 4, *, reads_ttl: bool = True) -> None:
     """Nobody but us has seen this client, so the next owner gets its SYN from us."""
     rig, frame = directed.rig, packet("syn", version)
-    since_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    since_ns = boot_ns()
     wire = rig.client.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
     with wire, closing(KernelSyns(rig.pin_dir)) as syns:
         wire.bind(("eth0", 3))

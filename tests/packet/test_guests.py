@@ -10,7 +10,7 @@ import pytest
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.filter.routes import KernelRoutes
 from farmd.model.buckets import BUCKETS
-from tests.packet.rig import CLIENT_MAC, KEY, NODE4, NODE6, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
+from tests.packet.rig import CLIENT_MAC, NODE4, NODE6, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -143,10 +143,10 @@ def test_what_a_guest_sends_to_its_router_goes_there(node: Rig, guest: Namespace
 
 def test_in_a_directed_farm_a_guest_reaches_whichever_node_owns_its_bucket(node: Rig, guest: Namespace) -> None:
     other, others_mac = node.config.me.id + 1, "02:00:00:00:00:12"
-    node.run(node.filter.configure, replace(node.config, delivery=Delivery.DIRECTED), KEY, [node.facts])
+    node.configure(delivery=Delivery.DIRECTED)
     with closing(KernelRoutes(node.pin_dir)) as routes:
         routes.write(0, bytes([other]) * BUCKETS, b"\xff" * BUCKETS)
-        routes.write_mac(0, other, bytes.fromhex(others_mac.replace(":", "")))
+        routes.write_mac(0, other, mac_bytes(others_mac))
     with connection(node, guest, VIP4) as (server, client):
         assert talks(server, client)
     assert NODE_MAC in guest.ip(f"neigh show {VIP4}")

@@ -60,7 +60,7 @@ def test_the_ports_are_found(rig: Rig, name: str) -> None:
     packet, rule = WELL_FORMED[name]
     frame = bytes(packet)
 
-    expect(rig.judge(frame), frame, "accept-own", rule)
+    expect(rig, frame, "accept-own", rule)
 
 
 def chain(length: int) -> bytes:
@@ -71,8 +71,8 @@ def chain(length: int) -> bytes:
 
 
 def test_six_extensions_are_followed_and_no_more(rig: Rig) -> None:
-    expect(rig.judge(chain(6)), chain(6), "accept-own", 2)
-    expect(rig.judge(chain(7)), chain(7), "drop-header-chain")
+    expect(rig, chain(6), "accept-own", 2)
+    expect(rig, chain(7), "drop-header-chain")
 
 
 def test_headers_far_into_the_frame_are_not_followed(rig: Rig) -> None:
@@ -81,7 +81,7 @@ def test_headers_far_into_the_frame_are_not_followed(rig: Rig) -> None:
         packet /= LONG_OPTION
     frame = bytes(packet / SYN)
 
-    expect(rig.judge(frame), frame, "drop-malformed")
+    expect(rig, frame, "drop-malformed")
 
 
 @pytest.mark.parametrize("tags", [3, 10])
@@ -93,8 +93,8 @@ def test_more_tags_than_we_follow_lead_nobody_to_a_vip(rig: Rig, vip: Packet, ta
         head /= Dot1Q()
     ours, other = bytes(head / vip / SYN), bytes(head / type(vip)() / SYN)
 
-    expect(rig.judge(ours), ours, "drop-header-chain")
-    expect(rig.judge(other), other, None)
+    expect(rig, ours, "drop-header-chain")
+    expect(rig, other, None)
 
 
 def test_nobody_needs_eleven_tags(rig: Rig) -> None:
@@ -102,7 +102,7 @@ def test_nobody_needs_eleven_tags(rig: Rig) -> None:
     for _ in range(11):
         head /= Dot1Q()
 
-    expect(rig.judge(bytes(head / IP() / SYN)), bytes(head / IP() / SYN), "drop-header-chain")
+    expect(rig, bytes(head / IP() / SYN), "drop-header-chain")
 
 
 @pytest.mark.parametrize("payload", [SYN, UDP(sport=CPORT, dport=53), ICMP()], ids=["tcp", "udp", "icmp"])
@@ -114,17 +114,14 @@ def test_every_truncation_of_ipv4(rig: Rig, payload: Packet, options: int, tags:
     ip_ends = 14 + 4 * tags + 20
 
     for length in range(14, len(whole)):
-        frame = whole[:length]
-        told = rig.judge(frame)
-        expect(told, frame, "drop-malformed" if length >= ip_ends else None)
+        expect(rig, whole[:length], "drop-malformed" if length >= ip_ends else None)
 
 
 def test_every_truncation_of_ipv6(rig: Rig) -> None:
     whole = bytes(ETHER / IP6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrFragment(id=4) / IPv6ExtHdrDestOpt() / SYN)
 
     for length in range(14, len(whole)):
-        frame = whole[:length]
-        expect(rig.judge(frame), frame, "drop-malformed" if length >= 54 else None)
+        expect(rig, whole[:length], "drop-malformed" if length >= 54 else None)
 
 
 LYING = {
@@ -144,7 +141,7 @@ LYING = {
 def test_lying_headers_are_dropped(rig: Rig, name: str) -> None:
     frame = bytes(LYING[name])
 
-    expect(rig.judge(frame), frame, "drop-malformed")
+    expect(rig, frame, "drop-malformed")
 
 
 def split(packet: Packet) -> list[Packet]:
@@ -162,19 +159,18 @@ class TestFragments:
         frames = self.pieces(ident=1)
         assert len(frames) == 3
         for frame in frames:
-            expect(rig.judge(frame), frame, "accept-own", 3)
+            expect(rig, frame, "accept-own", 3)
 
     def test_also_into_the_drop(self, rig: Rig) -> None:
         frames = self.pieces(ident=2)
         rig.state("none")
-        expect(rig.judge(frames[0]), frames[0], "drop-not-owner", 3)
+        expect(rig, frames[0], "drop-not-owner", 3)
         rig.state("own")  # the bucket moves here in the middle of a datagram: the other node has its beginning
         for frame in frames[1:]:
-            expect(rig.judge(frame), frame, "drop-not-owner", 3)
+            expect(rig, frame, "drop-not-owner", 3)
 
     def test_without_the_first_nobody_takes_them(self, rig: Rig) -> None:
-        frame = self.pieces(ident=3)[1]
-        expect(rig.judge(frame), frame, "drop-fragment-unknown")
+        expect(rig, self.pieces(ident=3)[1], "drop-fragment-unknown")
 
     @pytest.mark.parametrize(
         ("ident", "state", "reason"),
@@ -187,34 +183,32 @@ class TestFragments:
     )
     def test_where_all_rules_agree_the_address_is_enough(self, rig: Rig, ident: int, state: str, reason: str) -> None:
         rig.state(state)
-        frame = self.pieces(53, ident, UDP)[1]
-        expect(rig.judge(frame), frame, reason, 5)
+        expect(rig, self.pieces(53, ident, UDP)[1], reason, 5)
 
     def test_datagrams_are_told_apart(self, rig: Rig) -> None:
         first = self.pieces(ident=8)[0]
         rig.judge(first)
         other_id = self.pieces(ident=9)[1]
-        expect(rig.judge(other_id), other_id, "drop-fragment-unknown")
+        expect(rig, other_id, "drop-fragment-unknown")
         other_client = bytes(ETHER / IP(src="10.77.0.202", dst=VIP4, id=8, frag=150, proto=6) / Raw(bytes(99)))
-        expect(rig.judge(other_client), other_client, "drop-fragment-unknown")
+        expect(rig, other_client, "drop-fragment-unknown")
 
     def test_a_fragmented_ping(self, rig: Rig) -> None:
         parts = split(IP(src=CLIENT4, dst=VIP4, id=10) / ICMP() / Raw(bytes(3000)))
         for part in reversed(parts):  # even when the last comes first
-            frame = bytes(ETHER / part)
-            expect(rig.judge(frame), frame, "accept-own")
+            expect(rig, bytes(ETHER / part), "accept-own")
 
     def test_a_first_fragment_without_ports(self, rig: Rig) -> None:
         frame = bytes(ETHER / IP(src=CLIENT4, dst=VIP4, id=11, flags="MF", proto=6) / Raw(bytes(8)))
-        expect(rig.judge(frame), frame, "drop-malformed")
+        expect(rig, frame, "drop-malformed")
 
     def test_ipv6(self, rig: Rig) -> None:
         whole = bytes(TCP(sport=CPORT, dport=8080, flags="A") / Raw(bytes(1000)))
         first = bytes(ETHER / IP6 / IPv6ExtHdrFragment(id=12, m=1, nh=6) / Raw(whole[:512]))
         later = bytes(ETHER / IP6 / IPv6ExtHdrFragment(id=12, offset=64, nh=6) / Raw(whole[512:]))
-        expect(rig.judge(later), later, "drop-fragment-unknown")
-        expect(rig.judge(first), first, "accept-own", 4)
-        expect(rig.judge(later), later, "accept-own", 4)
+        expect(rig, later, "drop-fragment-unknown")
+        expect(rig, first, "accept-own", 4)
+        expect(rig, later, "accept-own", 4)
 
 
 def sent4(payload: Packet, source: str = VIP4) -> Packet:
@@ -250,13 +244,13 @@ def test_an_icmp_error_goes_where_the_connection_is(rig: Rig, name: str) -> None
     bit = bucket_bit(CLIENT4 if rule == 3 else CLIENT6, CPORT)
 
     rig.state("own", buckets=bit, groups=(1,))
-    expect(rig.judge(frame), frame, "accept-own", rule)
+    expect(rig, frame, "accept-own", rule)
     rig.state("own", buckets=((1 << 4096) - 1) ^ bit)
-    expect(rig.judge(frame), frame, "drop-not-owner", rule)
+    expect(rig, frame, "drop-not-owner", rule)
     rig.state("held")
-    expect(rig.judge(frame), frame, "drop-held-unknown", rule)
+    expect(rig, frame, "drop-held-unknown", rule)
     rig.state("own+fresh")
-    expect(rig.judge(frame), frame, "drop-fresh-unknown", rule)
+    expect(rig, frame, "drop-fresh-unknown", rule)
 
 
 def test_icmp_errors_about_udp_and_echo(rig: Rig) -> None:
@@ -264,9 +258,9 @@ def test_icmp_errors_about_udp_and_echo(rig: Rig) -> None:
     about_echo = bytes(ETHER / QUOTE6 / ICMPv6TimeExceeded() / sent6(ICMPv6EchoReply()))
 
     rig.state("own", buckets=bucket_bit(CLIENT4), groups=(0,))
-    expect(rig.judge(about_udp), about_udp, "accept-own", 5)
+    expect(rig, about_udp, "accept-own", 5)
     rig.state("own", buckets=bucket_bit(CLIENT6), groups=(0,))
-    expect(rig.judge(about_echo), about_echo, "accept-own")
+    expect(rig, about_echo, "accept-own")
 
 
 UNKNOWN = {
@@ -281,10 +275,10 @@ UNKNOWN = {
 def test_icmp_errors_that_cannot_be_steered(rig: Rig, name: str) -> None:
     frame = bytes(ETHER / UNKNOWN[name])
 
-    expect(rig.judge(frame), frame, "drop-icmp-unknown")
+    expect(rig, frame, "drop-icmp-unknown")
 
 
 def test_an_icmp_error_about_no_rule(rig: Rig) -> None:
     frame = bytes(ETHER / QUOTE4 / ICMP(type=3) / sent4(TCP(sport=99, dport=CPORT)))
 
-    expect(rig.judge(frame), frame, "drop-no-rule")
+    expect(rig, frame, "drop-no-rule")

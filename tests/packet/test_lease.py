@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.clock import boot_ns
 from farmd.filter.planes import KernelPlanes
 from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from tests.packet.rig import Rig
@@ -18,10 +19,6 @@ pytestmark = pytest.mark.root
 
 FRAME = packet("syn", 4)
 GIVE_UP_S = 20
-
-
-def boot_ns() -> int:
-    return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
 @pytest.mark.parametrize("length_ms", [5, 20, 60, 61, 65, 99, 150, 300, 301, 303, 500])

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
 import pytest
@@ -27,7 +26,6 @@ from tests.packet.rig import (
     CLIENT4,
     CLIENT6,
     CLIENT_MAC,
-    KEY,
     NODE4,
     NODE6,
     NODE_MAC,
@@ -37,6 +35,7 @@ from tests.packet.rig import (
     Rig,
     bucket_bit,
     expect,
+    mac_bytes,
 )
 
 pytestmark = pytest.mark.root
@@ -105,11 +104,11 @@ def test_arp_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, sender: str
     question = arp(sender)
 
     rig.state("own", buckets=OTHERS ^ bit)
-    expect(rig.judge(question), question, "arp-not-owner")
+    expect(rig, question, "arp-not-owner")
     rig.state("own", groups=(1,))
-    expect(rig.judge(question), question, "arp-not-owner")
+    expect(rig, question, "arp-not-owner")
     rig.state("held")
-    expect(rig.judge(question), question, "arp-not-owner")
+    expect(rig, question, "arp-not-owner")
     for state in ("own", "own+fresh"):
         rig.state(state, buckets=bit, groups=(0,))
         assert rig.judge(question).reason == "arp-answered"
@@ -140,50 +139,49 @@ ARP_OF_OTHERS = {
 
 @pytest.mark.parametrize("name", ARP_OF_OTHERS)
 def test_other_arp_passes(rig: Rig, name: str) -> None:
-    expect(rig.judge(ARP_OF_OTHERS[name]), ARP_OF_OTHERS[name], None)
+    expect(rig, ARP_OF_OTHERS[name], None)
 
 
 def test_somebody_else_has_our_address(rig: Rig) -> None:
     for op in (1, 2):
         claim = arp(sender=VIP4, op=op)
-        expect(rig.judge(claim), claim, "accept-claim")
+        expect(rig, claim, "accept-claim")
 
 
 def test_somebody_asks_from_one_of_our_addresses_for_another(rig: Rig) -> None:
     second = IPv4Address("10.77.0.101")
-    rig.run(rig.filter.configure, replace(rig.config, vips=(*rig.config.vips, second)), KEY, [rig.facts])
+    rig.configure(vips=(*rig.config.vips, second))
     claim = arp(sender=VIP4, target=str(second))
-    expect(rig.judge(claim), claim, "accept-claim")
+    expect(rig, claim, "accept-claim")
 
 
 def test_somebody_says_that_our_address_is_at_the_spare_one_of_the_farm(rig: Rig) -> None:
     """The farm does not use it now: neighbours that believe it get no answer."""
-    *head, last = bytes.fromhex(VIRTUAL_MAC.replace(":", ""))
+    *head, last = mac_bytes(VIRTUAL_MAC)
     claim = neighbour.arp_announcement(bytes((*head, last ^ 1)), IPv4Address(VIP4), b"\2\0\0\0\0\1")
-    expect(rig.judge(claim), claim, "accept-claim")
+    expect(rig, claim, "accept-claim")
 
 
 def test_our_own_farm_says_where_its_vips_are(rig: Rig) -> None:
-    virtual, node = (bytes.fromhex(mac.replace(":", "")) for mac in (VIRTUAL_MAC, NODE_MAC))
+    virtual, node = (mac_bytes(mac) for mac in (VIRTUAL_MAC, NODE_MAC))
     frame = neighbour.arp_announcement(virtual, IPv4Address(VIP4), node)
     said = Ether(frame)
     assert (said.src, said[ARP].hwsrc, said[ARP].psrc, said[ARP].pdst) == (NODE_MAC, VIRTUAL_MAC, VIP4, VIP4)
-    expect(rig.judge(frame), frame, "arp-announced")
+    expect(rig, frame, "arp-announced")
     said = Ether(neighbour.advertisement(virtual, IPv6Address(VIP6), node))
     assert (said.src, said[ICMPv6NDOptDstLLAddr].lladdr) == (NODE_MAC, VIRTUAL_MAC)
 
 
 def test_what_comes_from_the_virtual_mac_reaches_the_daemon_which_says_so(rig: Rig) -> None:
     """One such frame, and switches bring clients' packets to its sender. It looks like an announcement of ours."""
-    frame = neighbour.arp_announcement(bytes.fromhex(VIRTUAL_MAC.replace(":", "")), IPv4Address(VIP4))
-    expect(rig.judge(frame), frame, None)
+    frame = neighbour.arp_announcement(mac_bytes(VIRTUAL_MAC), IPv4Address(VIP4))
+    expect(rig, frame, None)
 
 
 def test_arp_that_makes_no_sense(rig: Rig) -> None:
     answer = arp(op=2)
-    expect(rig.judge(answer), answer, "drop-malformed")
-    from_a_group = answer[:6] + b"\x01" + arp()[7:]
-    expect(rig.judge(from_a_group), from_a_group, "drop-malformed")
+    expect(rig, answer, "drop-malformed")
+    expect(rig, answer[:6] + b"\x01" + arp()[7:], "drop-malformed")
 
 
 ND: dict[str, tuple[bytes, bytes]] = {
@@ -223,7 +221,7 @@ def test_nd_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, source: str,
 
     for state, buckets in (("own", OTHERS ^ bit), ("held", OTHERS), ("none", OTHERS)):
         rig.state(state, buckets=buckets)
-        expect(rig.judge(question), question, "nd-not-owner")
+        expect(rig, question, "nd-not-owner")
     rig.state("own", buckets=bit, groups=(0,))
     assert rig.judge(question).reason == "nd-answered"
 
@@ -234,16 +232,14 @@ def test_nd_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, source: str,
     ids=["same group", "unicast", "all nodes"],
 )
 def test_other_nd_passes(rig: Rig, frame: bytes) -> None:
-    expect(rig.judge(frame), frame, None)
+    expect(rig, frame, None)
 
 
 def test_nd_that_was_routed_is_not_believed(rig: Rig) -> None:
-    frame = solicitation(hops=254)
-    expect(rig.judge(frame), frame, "drop-malformed")
+    expect(rig, solicitation(hops=254), "drop-malformed")
 
 
 @pytest.mark.parametrize("ask", [arp, solicitation])
 def test_nobody_answers_when_the_lease_is_over(rig: Rig, ask: Callable[[], bytes]) -> None:
     rig.control.renew(0)
-    frame = ask()
-    expect(rig.judge(frame), frame, "drop-lease-over")
+    expect(rig, ask(), "drop-lease-over")

@@ -24,7 +24,7 @@ from farmd.filter.proof import Proofs
 from farmd.filter.reasons import VERDICTS
 from farmd.filter.safeguards import SafeguardCheck
 from farmd.host.vips import watch
-from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, VIRTUAL_MAC, Rig
+from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, VIRTUAL_MAC, Rig, mac_bytes
 from tests.packet.test_fence import FENCED, MODULE, connection, hears
 
 pytestmark = pytest.mark.root
@@ -120,7 +120,7 @@ def test_a_filter_in_a_driver_is_proved_by_a_peers_frames(node: Rig, guards, mod
     node.run(node.filter.attach_again, replace(config, attach_mode=AttachMode.NATIVE), node.facts)
 
     def after_a_peers_frame() -> tuple[bool, list[str]]:
-        node.client.run(peer.ask_peers_filters, "eth0", bytes.fromhex(CLIENT_MAC.replace(":", "")), [node.facts.mac])
+        node.client.run(peer.ask_peers_filters, "eth0", mac_bytes(CLIENT_MAC), [node.facts.mac])
         assert ear.recv(100)
         return prove(node, guards, config)
 

@@ -21,7 +21,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.planes import Planes
 from farmd.model.rules import Affinity, Protocol, Rule, RuleBook
 from tests.native.buckets import bucket_of
-from tests.packet.rig import CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
+from tests.packet.rig import CLIENT6, CLIENT_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.unit.filter.test_tables import full_farm
 
 pytestmark = pytest.mark.root
@@ -53,7 +53,7 @@ def test_the_kernel_uses_the_oracles_bucket(
 def test_the_kernel_finds_every_rule_of_a_full_table(rig: Rig) -> None:
     """256 VIPs and 1000 rules, so that some lie three slots from home; and no rule that is not there."""
     vips, rules = full_farm(random.Random(1))
-    rig.run(rig.filter.configure, replace(rig.config, vips=vips, rules=rules), KEY, [rig.facts])
+    rig.configure(vips=vips, rules=rules)
     for group in range(16):
         rig.control.write(group, Planes(own=(1 << BUCKETS) - 1))
 
@@ -66,7 +66,7 @@ def test_the_kernel_finds_every_rule_of_a_full_table(rig: Rig) -> None:
             if 0 <= port <= 65535:
                 named = book.find(rule.vip, rule.protocol, port)
                 told = rig.run(rig.filter.probe, _frame_for(replace(rule, port=port)))
-                assert (told.reason, told.rule) == ("accept-own", named.index) if named else ("drop-no-rule", 0)
+                assert (told.reason, told.rule) == (("accept-own", named.index) if named else ("drop-no-rule", 0))
 
 
 def _frame_for(rule: Rule) -> bytes:

@@ -7,7 +7,6 @@ import select
 import socket
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,11 +16,13 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
 from scapy.packet import Raw
 
+from farmd.base.clock import boot_ns
 from farmd.filter.guard import KernelGuard
 from farmd.filter.kernel import Map
 from farmd.filter.syns import KernelSyns
 from farmd.model.buckets import ALL_BUCKETS
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
+from tests.packet.test_decision import to_vip
 
 pytestmark = pytest.mark.root
 
@@ -75,7 +76,7 @@ class Client:
         self.wire = rig.client.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
         self.wire.bind(("eth0", 3))
         self.wire.settimeout(0.3)
-        self.since_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        self.since_ns = boot_ns()
 
     def send(self, frame: bytes) -> None:
         self.wire.send(frame)
@@ -115,17 +116,14 @@ def client(rig: Rig) -> Iterator[Client]:
 
 
 def syn(version: int, port: int, *, seq: int = 100, payload: bytes = b"", flags: str = "S", **more: Any) -> bytes:
-    ip = IP(src=CLIENT4, dst=VIP4) if version == 4 else IPv6(src=CLIENT6, dst=VIP6)
     tcp = TCP(sport=port, dport=80, flags=flags, seq=seq, options=OPTIONS if flags == "S" else [], **more)
-    return bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip / tcp / Raw(payload))
+    return bytes(to_vip(version, tcp / Raw(payload)))
 
 
 def datagram(version: int, port: int) -> bytes:
-    ip = IP(src=CLIENT4, dst=VIP4) if version == 4 else IPv6(src=CLIENT6, dst=VIP6)
-    return bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip / UDP(sport=port, dport=53) / Raw(b"what is the time?"))
+    return bytes(to_vip(version, UDP(sport=port, dport=53) / Raw(b"what is the time?")))
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_it_is_answered_once_the_bucket_is_ours(
     rig: Rig, client: Client, listener: socket.socket, version: int
 ) -> None:
@@ -157,7 +155,6 @@ def test_not_without_a_lease(rig: Rig, client: Client, listener: socket.socket) 
     assert client.answers() == []
 
 
-@pytest.mark.parametrize("version", [4, 6])
 def test_what_came_while_the_lease_was_over(rig: Rig, client: Client, listener: socket.socket, version: int) -> None:
     rig.control.renew(0)
     client.send(syn(version, 5030))
@@ -395,6 +392,5 @@ class TestGuard:
         assert rig.run(rig.filter.probe, syn(4, 5131)).reason == "drop-no-listener"
         rig.run(rig.filter.configure, rig.config, KEY, [rig.facts])
         assert rig.run(rig.filter.probe, syn(4, 5131)).reason == "drop-no-listener", "nothing has changed"
-        fewer = replace(rig.config, rules=rig.config.rules[:1])
-        rig.run(rig.filter.configure, fewer, KEY, [rig.facts])
+        rig.configure(rules=rig.config.rules[:1])
         assert rig.run(rig.filter.probe, syn(4, 5131)).reason == "accept-own"

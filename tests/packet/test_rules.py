@@ -3,8 +3,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
@@ -38,17 +36,6 @@ def rules(affinity: Affinity, protocol: Protocol, port: int = 80, last_port: int
     four = Rule(1, "four", farms.VIP4, protocol, port, affinity, GROUP, last_port)
     six = Rule(2, "six", farms.VIP6, protocol, port, affinity, GROUP, last_port)
     return (four,) if affinity is Affinity.PACKET_ID else (four, six)
-
-
-@pytest.fixture
-def farm(rig: Rig) -> Callable[..., None]:
-    """Puts rules in force."""
-
-    def configure(made: tuple[Rule, ...], **changes: object) -> None:
-        config = replace(rig.config, rules=made, **changes)  # type: ignore[arg-type]
-        rig.run(rig.filter.configure, config, KEY, [rig.facts])
-
-    return configure
 
 
 def frame_of(
@@ -114,9 +101,9 @@ def expect_bucket(rig: Rig, frame: bytes, affinity: Affinity, client: str, extra
     """The frame is accepted if this very bucket is ours, and dropped if all the others are."""
     bit = 1 << bucket_of(KEY, affinity, ip_address(client), extra)
     rig.state("own", buckets=bit, groups=(GROUP,))
-    expect(rig.judge(frame), frame, "accept-own", rule)
+    expect(rig, frame, "accept-own", rule)
     rig.state("own", buckets=ALL_BUCKETS ^ bit, groups=(GROUP,))
-    expect(rig.judge(frame), frame, "drop-not-owner", rule)
+    expect(rig, frame, "drop-not-owner", rule)
 
 
 def is_quick(affinity: Affinity, tags: str) -> bool:
@@ -137,16 +124,16 @@ ROWS = [
 
 @pytest.mark.parametrize(("version", "affinity", "protocol", "form", "tags"), ROWS)
 def test_the_bucket_is_that_of_the_affinity(
-    rig: Rig, farm: Callable[..., None], version: int, affinity: Affinity, protocol: Protocol, form: str, tags: str
+    rig: Rig, version: int, affinity: Affinity, protocol: Protocol, form: str, tags: str
 ) -> None:
-    farm(rules(affinity, protocol))
+    rig.configure(rules=rules(affinity, protocol))
     ident = LOST_IDENT if form == "lost fragment" else IDENT
     frame = frame_of(form, version, protocol, tags, ident=ident)
     hashed = {Affinity.CLIENT_IP_PORT: CPORT, Affinity.PACKET_ID: ident}.get(affinity, 0)
     if affinity is Affinity.PACKET_ID and form == "icmp error":
         hashed = 0  # the only id that it tells is the server's: by address
     if affinity is Affinity.CLIENT_IP_PORT and form == "lost fragment":
-        expect(rig.judge(frame), frame, "drop-fragment-unknown")  # only the first one has ports
+        expect(rig, frame, "drop-fragment-unknown")  # only the first one has ports
         return
 
     expect_bucket(rig, frame, affinity, CLIENTS[version], hashed, NUMBERS[version])
@@ -162,20 +149,18 @@ def test_the_bucket_is_that_of_the_affinity(
         ("2001:db8:7:7::1", "2001:db8:7:8::1", False),
     ],
 )
-def test_a_network_stays_together(
-    rig: Rig, farm: Callable[..., None], one: str, other: str, together: bool, form: str
-) -> None:
-    farm(rules(Affinity.CLIENT_NETWORK, Protocol.TCP))
+def test_a_network_stays_together(rig: Rig, one: str, other: str, together: bool, form: str) -> None:
+    rig.configure(rules=rules(Affinity.CLIENT_NETWORK, Protocol.TCP))
     version = ip_address(one).version
     rig.state("own", buckets=1 << bucket_of(KEY, Affinity.CLIENT_NETWORK, ip_address(one), 0), groups=(GROUP,))
 
     for client, reason in ((one, "accept-own"), (other, "accept-own" if together else "drop-not-owner")):
         frame = frame_of(form, version, Protocol.TCP, client=client, cport=40000 + together)
-        expect(rig.judge(frame), frame, reason, NUMBERS[version])
+        expect(rig, frame, reason, NUMBERS[version])
 
 
-def test_datagrams_of_one_port_spread_by_their_ids(rig: Rig, farm: Callable[..., None]) -> None:
-    farm(rules(Affinity.PACKET_ID, Protocol.UDP))
+def test_datagrams_of_one_port_spread_by_their_ids(rig: Rig) -> None:
+    rig.configure(rules=rules(Affinity.PACKET_ID, Protocol.UDP))
     rig.state("own", buckets=(1 << 2048) - 1, groups=(GROUP,))
 
     told = [rig.judge(frame_of("fast lane", 4, Protocol.UDP, ident=ident)).verdict for ident in range(400)]
@@ -190,19 +175,17 @@ def test_datagrams_of_one_port_spread_by_their_ids(rig: Rig, farm: Callable[...,
     ("none", "drop-not-owner", "drop-not-owner"),
 ])  # fmt: skip
 @pytest.mark.parametrize("affinity", [Affinity.PACKET_ID, Affinity.CLIENT_NETWORK])
-def test_fragments_of_a_bucket_that_moves(
-    rig: Rig, farm: Callable[..., None], state: str, first: str, lost: str, affinity: Affinity
-) -> None:
+def test_fragments_of_a_bucket_that_moves(rig: Rig, state: str, first: str, lost: str, affinity: Affinity) -> None:
     """In transition a fragment alone goes nowhere: the first one may have gone to the other node."""
-    farm(rules(affinity, Protocol.UDP))
+    rig.configure(rules=rules(affinity, Protocol.UDP))
     rig.state(state)
     beginning = frame_of("first fragment", 4, Protocol.UDP, ident=0x4444)
     alone = frame_of("lost fragment", 4, Protocol.UDP, ident=0x5555)
     after = frame_of("lost fragment", 4, Protocol.UDP, ident=0x4444)
 
-    expect(rig.judge(alone), alone, lost, 1)
-    expect(rig.judge(beginning), beginning, first, 1)
-    expect(rig.judge(after), after, first, 1)
+    expect(rig, alone, lost, 1)
+    expect(rig, beginning, first, 1)
+    expect(rig, after, first, 1)
 
 
 EDGES = [1, 126, 127, 128, 129, 8000, 8050, 8099, 65535]
@@ -217,7 +200,6 @@ RANGES = {
 }
 
 
-@pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("protocol", list(Protocol))
 @pytest.mark.parametrize(
     ("name", "form"),
@@ -227,26 +209,24 @@ RANGES = {
         for form in ("fast lane", "options", "first fragment", "icmp error")
     ],
 )
-def test_a_rule_names_its_ports_and_no_others(
-    rig: Rig, farm: Callable[..., None], name: str, form: str, protocol: Protocol, version: int
-) -> None:
+def test_a_rule_names_its_ports_and_no_others(rig: Rig, name: str, form: str, protocol: Protocol, version: int) -> None:
     first, last = RANGES[name]
     (rule, *_) = made = rules(Affinity.CLIENT_IP, protocol, first, last)
-    farm(made)
+    rig.configure(rules=made)
     edges = {port for edge in (rule.ports[0], rule.ports[-1]) for port in (edge - 1, edge, edge + 1)}
 
     for port in sorted({*EDGES, *edges} & set(range(65536))):
         frame = frame_of(form, version, protocol, port=port, ident=port)
         named = port in rule.ports
-        expect(rig.judge(frame), frame, *(("accept-own", NUMBERS[version]) if named else ("drop-no-rule", 0)))
+        expect(rig, frame, *(("accept-own", NUMBERS[version]) if named else ("drop-no-rule", 0)))
         other = frame_of(form, version, next(p for p in Protocol if p is not protocol), port=port, ident=port)
-        expect(rig.judge(other), other, "drop-no-rule")
+        expect(rig, other, "drop-no-rule")
 
 
-def test_ranges_of_one_service_lie_side_by_side(rig: Rig, farm: Callable[..., None]) -> None:
+def test_ranges_of_one_service_lie_side_by_side(rig: Rig) -> None:
     """Each by its own affinity and group; what is between them has no rule, and goes where farm.toml says."""
-    farm(
-        (
+    rig.configure(
+        rules=(
             Rule(1, "a", farms.VIP4, Protocol.TCP, 100, Affinity.CLIENT_IP, 0, 199),
             Rule(2, "b", farms.VIP4, Protocol.TCP, 200, Affinity.CLIENT_NETWORK, 1, 300),
             Rule(3, "c", farms.VIP4, Protocol.TCP, 302, Affinity.CLIENT_IP_PORT, 1, 65535),
@@ -258,4 +238,4 @@ def test_ranges_of_one_service_lie_side_by_side(rig: Rig, farm: Callable[..., No
 
     for port, rule in expected.items():
         frame = frame_of("fast lane", 4, Protocol.TCP, port=port)
-        expect(rig.judge(frame), frame, "drop-not-owner" if rule in (0, 1) else "accept-own", rule)
+        expect(rig, frame, "drop-not-owner" if rule in (0, 1) else "accept-own", rule)

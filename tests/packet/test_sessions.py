@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 
 import pytest
 from scapy.layers.inet import ICMP, IP, TCP, UDP
@@ -13,10 +12,12 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
+from farmd.base.clock import boot_ns
 from farmd.filter.sessions import ANYBODY, note, sessions_since
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.rules import Affinity, ClientConnection, Protocol, Rule
-from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect
+from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect
+from tests.packet.test_decision import to_vip
 from tests.unit import farms
 
 pytestmark = pytest.mark.root
@@ -44,16 +45,9 @@ PROTOCOLS = {
 
 @pytest.fixture(autouse=True)
 def rules(rig: Rig) -> Iterator[None]:
-    config = replace(rig.config, rules=(*RULES, *RULES_OF_SESSIONS))
-    rig.run(rig.filter.configure, config, KEY, [rig.facts])
+    rig.configure(rules=(*RULES, *RULES_OF_SESSIONS))
     yield
     rig.reset()
-
-
-@pytest.fixture(params=[4, 6])
-def version(request: pytest.FixtureRequest) -> int:
-    number: int = request.param
-    return number
 
 
 @pytest.fixture
@@ -63,8 +57,7 @@ def port() -> int:
 
 
 def datagram(version: int, cport: int, vport: int, payload: bytes) -> bytes:
-    ip = IP(src=CLIENT4, dst=VIP4) if version == 4 else IPv6(src=CLIENT6, dst=VIP6)
-    return bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / ip / UDP(sport=cport, dport=vport) / Raw(payload))
+    return bytes(to_vip(version, UDP(sport=cport, dport=vport) / Raw(payload)))
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -76,17 +69,17 @@ def test_a_move(rig: Rig, version: int, port: int, protocol: str) -> None:
     begin, follow = (datagram(version, port + 1, vport, payload) for payload in (first, later))
 
     rig.state("held")
-    expect(rig.judge(older), older, "accept-held-socket", rule)
-    expect(rig.judge(begin), begin, "drop-held-new", rule)
-    expect(rig.judge(follow), follow, "drop-held-unknown", rule)
+    expect(rig, older, "accept-held-socket", rule)
+    expect(rig, begin, "drop-held-new", rule)
+    expect(rig, follow, "drop-held-unknown", rule)
 
     rig.state("none")
     rig.state("own+fresh")
     begin, follow, older = (datagram(version, port + n, vport, one) for n, one in ((2, first), (2, later), (3, later)))
-    expect(rig.judge(older), older, "drop-fresh-unknown", rule)
-    expect(rig.judge(begin), begin, "accept-fresh-new", rule)
-    expect(rig.judge(follow), follow, "accept-fresh-socket", rule)
-    expect(rig.judge(older), older, "drop-fresh-unknown", rule)
+    expect(rig, older, "drop-fresh-unknown", rule)
+    expect(rig, begin, "accept-fresh-new", rule)
+    expect(rig, follow, "accept-fresh-socket", rule)
+    expect(rig, older, "drop-fresh-unknown", rule)
 
 
 def test_a_session_stays_when_its_vip_gets_another_place_in_the_file(rig: Rig, version: int, port: int) -> None:
@@ -94,12 +87,11 @@ def test_a_session_stays_when_its_vip_gets_another_place_in_the_file(rig: Rig, v
     begin, follow = (datagram(version, port, vport, payload) for payload in (first, later))
     rig.state("none")  # A node that had the bucket before takes all unknown sessions for its own.
     rig.state("own+fresh")
-    expect(rig.judge(begin), begin, "accept-fresh-new", RULE[vport, version])
+    expect(rig, begin, "accept-fresh-new", RULE[vport, version])
 
-    shifted = replace(rig.config, vips=(farms.VIP4 + 1, *rig.config.vips), rules=(*RULES, *RULES_OF_SESSIONS))
-    rig.run(rig.filter.configure, shifted, KEY, [rig.facts])
+    rig.configure(vips=(farms.VIP4 + 1, *rig.config.vips), rules=(*RULES, *RULES_OF_SESSIONS))
 
-    expect(rig.judge(follow), follow, "accept-fresh-socket", RULE[vport, version])
+    expect(rig, follow, "accept-fresh-socket", RULE[vport, version])
 
 
 @pytest.mark.parametrize("state", ["held", "own+fresh"])
@@ -121,8 +113,7 @@ def test_a_quic_handshake_ends_where_it_began(rig: Rig, version: int, port: int,
     rig.judge(datagram(version, port + 1, QUIC, made_up))
     for number, reason in enumerate((older, newer)):
         for payload in (answers,) * number + (follows, follows):
-            frame = datagram(version, port + number, QUIC, payload)
-            expect(rig.judge(frame), frame, reason, rule)
+            expect(rig, datagram(version, port + number, QUIC, payload), reason, rule)
 
 
 def test_a_bucket_that_comes_back(rig: Rig, version: int, port: int) -> None:
@@ -133,9 +124,9 @@ def test_a_bucket_that_comes_back(rig: Rig, version: int, port: int) -> None:
     rig.judge(older)
     rig.judge(datagram(version, port + 1, vport, first))
     rig.state("own+fresh")
-    expect(rig.judge(older), older, "accept-fresh-socket", rule)
-    expect(rig.judge(idle), idle, "accept-fresh-socket", rule)
-    expect(rig.judge(elsewhere), elsewhere, "drop-fresh-unknown", rule)
+    expect(rig, older, "accept-fresh-socket", rule)
+    expect(rig, idle, "accept-fresh-socket", rule)
+    expect(rig, elsewhere, "drop-fresh-unknown", rule)
 
 
 def test_a_session_that_began_here_stays_when_the_bucket_moves_on(rig: Rig, version: int, port: int) -> None:
@@ -147,8 +138,8 @@ def test_a_session_that_began_here_stays_when_the_bucket_moves_on(rig: Rig, vers
     rig.state("own+fresh")
     rig.judge(datagram(version, port, vport, first))
     rig.state("held")
-    expect(rig.judge(ours), ours, "accept-held-socket", rule)
-    expect(rig.judge(older), older, "drop-held-unknown", rule)
+    expect(rig, ours, "accept-held-socket", rule)
+    expect(rig, older, "drop-held-unknown", rule)
 
 
 @pytest.mark.parametrize(
@@ -159,9 +150,9 @@ def test_a_session_that_began_here_stays_when_the_bucket_moves_on(rig: Rig, vers
 def test_other_datagrams_go_to_the_owner(rig: Rig, version: int, port: int, payload: bytes) -> None:
     frame = datagram(version, port, OTHER, payload)
     rig.state("held")
-    expect(rig.judge(frame), frame, "drop-held-new", RULE[OTHER, version])
+    expect(rig, frame, "drop-held-new", RULE[OTHER, version])
     rig.state("own+fresh")
-    expect(rig.judge(frame), frame, "accept-fresh-new", RULE[OTHER, version])
+    expect(rig, frame, "accept-fresh-new", RULE[OTHER, version])
 
 
 def test_an_icmp_error_goes_where_the_session_is(rig: Rig, version: int, port: int) -> None:
@@ -170,15 +161,15 @@ def test_an_icmp_error_goes_where_the_session_is(rig: Rig, version: int, port: i
     error = head / ICMPv6PacketTooBig() / quoted if version == 6 else head / quoted
     frame = bytes(Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / error)
     rig.state("held")
-    expect(rig.judge(frame), frame, "accept-held-socket", RULE[QUIC, version])
+    expect(rig, frame, "accept-held-socket", RULE[QUIC, version])
     rig.state("none")
     rig.state("own+fresh")
     rig.judge(datagram(version, port + 1, QUIC, PROTOCOLS["quic"][1]))
-    expect(rig.judge(frame), frame, "accept-fresh-socket", RULE[QUIC, version])  # noted above
+    expect(rig, frame, "accept-fresh-socket", RULE[QUIC, version])  # noted above
 
 
 def test_sessions_are_counted_only_in_transition(rig: Rig, port: int) -> None:
-    began = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    began = boot_ns()
     _, first, later = PROTOCOLS["quic"]
     rig.state("own")
     for number in range(3):
@@ -189,7 +180,7 @@ def test_sessions_are_counted_only_in_transition(rig: Rig, port: int) -> None:
         rig.judge(datagram(4, port + number, QUIC, later))
     rig.judge(datagram(4, port + 3, QUIC, first))  # of the new owner
     assert sessions_since(rig.pin_dir, began) == [(0, bucket_bit(CLIENT4).bit_length() - 1)] * 3
-    assert sessions_since(rig.pin_dir, time.clock_gettime_ns(time.CLOCK_BOOTTIME)) == []
+    assert sessions_since(rig.pin_dir, boot_ns()) == []
     assert rig.control.read(0).held == ALL_BUCKETS
 
 
@@ -204,11 +195,11 @@ def test_a_connection_that_nat_passes_on_and_that_begins_in_transition_needs_nob
         {ClientConnection(ANYBODY, 0, farms.VIP4 if version == 4 else farms.VIP6, 80): (0, 0)},
     )
     rig.state("own+fresh")
-    expect(rig.judge(begins), begins, "accept-fresh-new", rule)
-    expect(rig.judge(follows), follows, "drop-fresh-unknown", rule)
+    expect(rig, begins, "accept-fresh-new", rule)
+    expect(rig, follows, "drop-fresh-unknown", rule)
 
-    since_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    since_ns = boot_ns()
     note(rig.pin_dir, place, {}, since_ns)
     assert sessions_since(rig.pin_dir, since_ns) == [], "a port is not a connection"
-    expect(rig.judge(begins), begins, "accept-fresh-new", rule)
-    expect(rig.judge(follows), follows, "accept-fresh-socket", rule)
+    expect(rig, begins, "accept-fresh-new", rule)
+    expect(rig, follows, "accept-fresh-socket", rule)

@@ -17,11 +17,12 @@ from scapy.layers.inet6 import ICMPv6PacketTooBig, IPv6
 from scapy.layers.l2 import Ether
 from scapy.packet import Packet, Raw
 
+from farmd.base.clock import boot_ns
 from farmd.filter.sessions import ANYBODY, note, sessions_since
 from farmd.model.rules import ClientConnection
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig, expect
 
-pytestmark = pytest.mark.root
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("local_addresses")]
 
 PORTS = {4: 80, 6: 8080}
 """IPv4 by client-ip, IPv6 by client-ip-port."""
@@ -31,32 +32,8 @@ CLIENT = {4: CLIENT4, 6: CLIENT6}
 FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
-@pytest.fixture(autouse=True, scope="module")
-def addresses(loaded: Rig) -> None:
-    """VIPs and clients all live on the node's lo: a connection between them is found like one from outside."""
-    for address in (f"{VIP4}/32", f"{CLIENT4}/32"):
-        loaded.node.ip(f"addr add {address} dev lo")
-    for address in (f"{VIP6}/128", f"{CLIENT6}/128"):
-        loaded.node.ip(f"addr add {address} dev lo nodad")
-
-
-@pytest.fixture(params=[4, 6])
-def version(request: pytest.FixtureRequest) -> int:
-    number: int = request.param
-    return number
-
-
-@contextmanager
-def listener(rig: Rig, version: int) -> Iterator[socket.socket]:
-    def listen() -> socket.socket:
-        made = socket.socket(FAMILY[version], socket.SOCK_STREAM)
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind((VIP[version], PORTS[version]))
-        made.listen()
-        return made
-
-    with rig.run(listen) as made:
-        yield made
+def listener(rig: Rig, version: int) -> socket.socket:
+    return rig.run(socket.create_server, (VIP[version], PORTS[version]), family=FAMILY[version])
 
 
 @contextmanager
@@ -91,11 +68,11 @@ def too_big(version: int, cport: int) -> bytes:
 def check(rig: Rig, version: int, frame: bytes, *, held: str, fresh: str) -> None:
     """The reasons in a bucket that moved away, and in one that came from a live node."""
     rig.state("held")
-    expect(rig.judge(frame), frame, held, RULE[version])
+    expect(rig, frame, held, RULE[version])
     rig.state("own+fresh")
-    expect(rig.judge(frame), frame, fresh, RULE[version])
+    expect(rig, frame, fresh, RULE[version])
     rig.state("none")
-    expect(rig.judge(frame), frame, "drop-not-owner", RULE[version])
+    expect(rig, frame, "drop-not-owner", RULE[version])
 
 
 HERE = {"held": "accept-held-socket", "fresh": "accept-fresh-socket"}
@@ -248,7 +225,7 @@ def test_the_node_that_made_a_cookie_takes_it_back(rig: Rig, version: int) -> No
 
 @pytest.mark.parametrize("proxy", [False, True], ids=["nobody listens", "a proxy listens"])
 def test_what_nat_passes_on_is_known_by_being_told(rig: Rig, version: int, proxy: bool) -> None:
-    now_ns, cport = time.clock_gettime_ns(time.CLOCK_BOOTTIME), 43001 + 2 * proxy
+    now_ns, cport = boot_ns(), 43001 + 2 * proxy
     client, vip = ip_address(CLIENT[version]), ip_address(VIP[version])
     one = {ClientConnection(client, cport, vip, PORTS[version]): (0, 77)}
     with listener(rig, version) if proxy else nullcontext():
@@ -268,10 +245,10 @@ def begin_at_the_owner(
     rig: Rig, version: int, ends: ClientConnection, here: dict[ClientConnection, tuple[int, int]]
 ) -> int:
     """A SYN comes to a holder. NAT passes on what lives there of its port. Returns when that was noted."""
-    now_ns, syn = time.clock_gettime_ns(time.CLOCK_BOOTTIME), segment(version, ends.client_port, "S")
+    now_ns, syn = boot_ns(), segment(version, ends.client_port, "S")
     note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0), **here}, {}, now_ns)
     rig.state("held")
-    expect(rig.judge(syn), syn, "drop-held-new", RULE[version])
+    expect(rig, syn, "drop-held-new", RULE[version])
     return now_ns
 
 
@@ -309,11 +286,11 @@ def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
 ) -> None:
     """If our stack saw segments of a connection that lives at a holder, it would reset it."""
     ends = ends_of(rig, version, cport := 43031 + is_forged)
-    one, now_ns = {ends: (0, 77)}, time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    one, now_ns = {ends: (0, 77)}, boot_ns()
     note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
     rig.state("own+fresh")
     syn = segment(version, cport, "S", seq=2**32 - 1)
-    expect(rig.judge(syn), syn, "accept-fresh-new", RULE[version])
+    expect(rig, syn, "accept-fresh-new", RULE[version])
     note(rig.pin_dir, {}, one, now_ns)  # An earlier one has ended.
     assert note(rig.pin_dir, one, {}, now_ns, half_open=one) == []
     for seq in (10**9, 0) if is_forged else (0, 10**9):
@@ -342,10 +319,10 @@ def test_who_says_the_same_again_and_again_is_reset(rig: Rig, version: int) -> N
 
     def insist(last: str, *between: bytes) -> None:
         for frame in (more, says, *between, says, keepalive, keepalive):
-            expect(rig.judge(frame), frame, "drop-fresh-unknown", RULE[version])
+            expect(rig, frame, "drop-fresh-unknown", RULE[version])
         time.sleep(2.05)
-        expect(rig.judge(says), says, last, RULE[version])
-        expect(rig.judge(keepalive), keepalive, "drop-fresh-unknown", RULE[version])
+        expect(rig, says, last, RULE[version])
+        expect(rig, keepalive, "drop-fresh-unknown", RULE[version])
 
     rig.state("own+fresh+bereft")
     insist("drop-fresh-unknown", hears)
@@ -353,7 +330,7 @@ def test_who_says_the_same_again_and_again_is_reset(rig: Rig, version: int) -> N
     rig.state("own+fresh")
     insist("drop-fresh-unknown")
     time.sleep(4)
-    expect(rig.judge(says), says, "accept-fresh-new", RULE[version])
+    expect(rig, says, "accept-fresh-new", RULE[version])
 
 
 def test_the_time_in_which_a_client_was_idle_does_not_count_as_unanswered(rig: Rig, version: int) -> None:
@@ -364,16 +341,16 @@ def test_the_time_in_which_a_client_was_idle_does_not_count_as_unanswered(rig: R
     )
     rig.state("own+fresh+bereft")
     for frame in (first, hears):
-        expect(rig.judge(frame), frame, "drop-fresh-unknown", RULE[version])
+        expect(rig, frame, "drop-fresh-unknown", RULE[version])
     time.sleep(2.05)
     for _ in range(3):
-        expect(rig.judge(second), second, "drop-fresh-unknown", RULE[version])
+        expect(rig, second, "drop-fresh-unknown", RULE[version])
 
 
 def test_sockets_are_asked_only_in_transition(rig: Rig, version: int) -> None:
     with connection(rig, version) as (_, _, cport):
         frame = segment(version, cport, "A")
         rig.state("own")
-        expect(rig.judge(frame), frame, "accept-own", RULE[version])
+        expect(rig, frame, "accept-own", RULE[version])
         rig.state("none")
-        expect(rig.judge(frame), frame, "drop-not-owner", RULE[version])
+        expect(rig, frame, "drop-not-owner", RULE[version])
