@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.checksum.rig import empty_pair
 from tests.mirror.support.scratch import scratch, tmp_path
 
 __all__ = ["pair", "scratch", "tmp_path"]
@@ -15,7 +16,4 @@ __all__ = ["pair", "scratch", "tmp_path"]
 @pytest.fixture
 def pair(tmp_path: Path) -> tuple[Path, Path]:
     """Empty, source and target."""
-    source, target = tmp_path / "source", tmp_path / "target"
-    source.mkdir()
-    target.mkdir()
-    return source, target
+    return empty_pair(tmp_path)

@@ -133,3 +133,33 @@ def disk(folder: Path, megabytes: int, mkfs: Sequence[str] = ("mkfs.ext4", "-I",
     finally:
         subprocess.run(["umount", "-l", str(mount)], check=True)
         image.unlink()
+
+
+@contextmanager
+def tmpfs(folder: Path) -> Iterator[None]:
+    """An empty file system in memory, mounted at `folder`."""
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(folder)], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "-l", str(folder)], check=True)
+
+
+@contextmanager
+def meanwhile(work: Callable[[threading.Event], None]) -> Iterator[None]:
+    """Run `work` in a thread. It must return once its event is set."""
+    over = threading.Event()
+    thread = threading.Thread(target=work, args=(over,))
+    thread.start()
+    try:
+        yield
+    finally:
+        over.set()
+        thread.join()
+
+
+def empty_pair(folder: Path) -> tuple[Path, Path]:
+    """A new source and a new target in `folder`."""
+    for name in ("source", "target"):
+        (folder / name).mkdir()
+    return folder / "source", folder / "target"

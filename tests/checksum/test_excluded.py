@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.trees.checksum import ChecksumRun, Options, PassMode, Reads
-from tests.checksum.rig import run
+from tests.checksum.rig import empty_pair, run
 from tests.checksum.trees import Maker
 
 pytestmark = pytest.mark.root
@@ -68,9 +68,7 @@ def test_a_directory_that_the_source_lacks_goes_with_what_is_excluded_in_it(tmp_
 
 
 def test_a_source_that_excludes_less_is_refused_before_it_overwrites_anything(tmp_path: Path) -> None:
-    source, target = tmp_path / "source", tmp_path / "target"
-    source.mkdir()
-    target.mkdir()
+    source, target = empty_pair(tmp_path)
     (source / "a.tmp").write_text("theirs")
     (target / "a.tmp").write_text("mine")
     ours, theirs = socket.socketpair()

@@ -18,7 +18,7 @@ import pytest
 from farmd.base.errors import FarmError, PeerError
 from farmd.findings.catalogue.resync import OtherEndFailed
 from farmd.trees.checksum import ChecksumRun, Options, PassMode
-from tests.checksum.rig import LONG, disk, proxied, run, run_over
+from tests.checksum.rig import LONG, disk, meanwhile, proxied, run, run_over, tmpfs
 from tests.checksum.trees import Maker, differences
 
 pytestmark = pytest.mark.root
@@ -202,22 +202,16 @@ def test_a_file_that_never_rests_is_named(pair: tuple[Path, Path]) -> None:
     source, target = pair
     (source / "still").write_text("still")
     (source / "busy").write_bytes(bytes(30_000_000))
-    over = threading.Event()
 
-    def scribble() -> None:
+    def scribble(over: threading.Event) -> None:
         with (source / "busy").open("r+b") as file:
             while not over.is_set():
                 file.seek(random.randrange(30_000_000))
                 file.write(os.urandom(100))
                 file.flush()
 
-    writer = threading.Thread(target=scribble)
-    writer.start()
-    try:
+    with meanwhile(scribble):
         outcome = run(source, target)
-    finally:
-        over.set()
-        writer.join()
     assert (outcome.complete, outcome.equal) == (False, False)
     assert ("CHANGING", b"busy") in {(one.kind.name, one.path) for one in outcome.findings}
     assert (target / "still").read_text() == "still"
@@ -228,21 +222,15 @@ def test_a_file_that_never_rests_is_named(pair: tuple[Path, Path]) -> None:
 def test_names_that_come_and_go_never_break_a_run(pair: tuple[Path, Path]) -> None:
     source, target = pair
     Maker(5).grow(source, 60)
-    over = threading.Event()
 
-    def churn() -> None:
+    def churn(over: threading.Event) -> None:
         maker = Maker(6)
         while not over.is_set():
             maker.change(source, 1)
 
-    writer = threading.Thread(target=churn)
-    writer.start()
-    try:
+    with meanwhile(churn):
         for _ in range(5):
             run(source, target)
-    finally:
-        over.set()
-        writer.join()
     assert run(source, target).equal
     assert differences(source, target) == []
 
@@ -257,9 +245,8 @@ def test_symlinks_put_in_the_way_lead_nowhere(pair: tuple[Path, Path]) -> None:
         (source / f"d{number}").mkdir()
         for name in ("precious", "other"):
             (source / f"d{number}" / name).write_bytes(os.urandom(50_000))
-    over = threading.Event()
 
-    def swap() -> None:
+    def swap(over: threading.Event) -> None:
         chance = random.Random(1)
         while not over.is_set():
             path, aside = target / f"d{chance.randrange(10)}", target.parent / "aside"
@@ -272,17 +259,12 @@ def test_symlinks_put_in_the_way_lead_nowhere(pair: tuple[Path, Path]) -> None:
             except OSError:
                 subprocess.run(["rm", "-rf", str(aside)], check=True)
 
-    attacker = threading.Thread(target=swap)
-    attacker.start()
-    try:
+    with meanwhile(swap):
         for _ in range(25):
             try:
                 run(source, target)
             except FarmError:
                 continue  # giving up is allowed, leaving the directory is not
-    finally:
-        over.set()
-        attacker.join()
     assert sorted(os.listdir(outside)) == ["precious"]
     assert (outside / "precious").read_text() == "precious"
     run(source, target)
@@ -292,12 +274,9 @@ def test_symlinks_put_in_the_way_lead_nowhere(pair: tuple[Path, Path]) -> None:
 def test_a_mount_below_the_source_is_named_and_not_entered(pair: tuple[Path, Path]) -> None:
     source, target = pair
     (source / "mnt").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(source / "mnt")], check=True)
-    try:
+    with tmpfs(source / "mnt"):
         (source / "mnt" / "inner").write_text("inner")
         outcome = run(source, target)
-    finally:
-        subprocess.run(["umount", "-l", str(source / "mnt")], check=True)
     assert [(one.kind.name, one.path) for one in outcome.findings if one.kind.name == "UNREADABLE"] == [
         ("UNREADABLE", b"mnt")
     ]
@@ -312,13 +291,10 @@ def test_a_mount_below_the_target_is_named_and_not_entered(pair: tuple[Path, Pat
     if on_source:
         (source / "mnt/folder").mkdir(parents=True)
     (target / "mnt").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(target / "mnt")], check=True)
-    try:
+    with tmpfs(target / "mnt"):
         (target / "mnt/inner").write_text("inner")
         outcome = run(source, target)
         assert os.listdir(target / "mnt") == ["inner"]
-    finally:
-        subprocess.run(["umount", "-l", str(target / "mnt")], check=True)
     assert ("UNREADABLE", b"mnt", errno.EXDEV) in {(one.kind.name, one.path, one.error) for one in outcome.findings}
     assert (target / "other").read_text() == "other"
 
@@ -326,21 +302,17 @@ def test_a_mount_below_the_target_is_named_and_not_entered(pair: tuple[Path, Pat
 def test_a_mount_in_a_tree_that_must_go_is_not_entered_and_the_way_out_is_named(pair: tuple[Path, Path]) -> None:
     place = pair[1] / "old/mnt"
     place.mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(place)], check=True)
-    try:
+    with tmpfs(place):
         (place / "inner").touch()
         with pytest.raises(FarmError, match=r"deleting old failed: .*\. Unmount what is mounted at or below that path"):
             run(*pair)
         assert (place / "inner").exists()
-    finally:
-        subprocess.run(["umount", "-l", str(place)], check=True)
     assert run(*pair).complete
 
 
 @pytest.mark.parametrize("end", ["source", "target"])
 def test_attributes_above_the_limit_do_not_fail_the_run(tmp_path: Path, end: str) -> None:
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(tmp_path)], check=True)  # ext4 takes no such attributes
-    try:
+    with tmpfs(tmp_path):  # ext4 takes no such attributes
         source, target = tmp_path / "source", tmp_path / "target"
         for root in (source, target):
             root.mkdir()
@@ -350,8 +322,6 @@ def test_attributes_above_the_limit_do_not_fail_the_run(tmp_path: Path, end: str
         found = {(one.kind.name, one.path, one.error) for one in run(source, target).findings}
         assert found == {("UNREADABLE", b"f", errno.E2BIG) if end == "source" else ("META", b"f", 0)}
         assert os.listxattr(target / "f") == []
-    finally:
-        subprocess.run(["umount", "-l", str(tmp_path)], check=True)
 
 
 def test_a_rate_is_kept(pair: tuple[Path, Path]) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.checksum.build import build
-from tests.checksum.rig import run
+from tests.checksum.rig import meanwhile, run
 from tests.checksum.trees import differences
 
 pytestmark = pytest.mark.root
@@ -80,9 +80,8 @@ def test_both_ends_survive_files_that_are_cut_and_grow(pair: tuple[Path, Path], 
     size, tail, data = 64 << 20, 8 << 20, random.randbytes(64 << 20)
     for root in pair:
         (root / "file").write_bytes(data)
-    over = threading.Event()
 
-    def cut_and_grow() -> None:
+    def cut_and_grow(over: threading.Event) -> None:
         # Both sides: a comparison looks at a standby whose files the stream cuts as well.
         files = [os.open(root / "file", os.O_RDWR) for root in pair]
         while not over.is_set():
@@ -93,15 +92,10 @@ def test_both_ends_survive_files_that_are_cut_and_grow(pair: tuple[Path, Path], 
         for file in files:
             os.close(file)
 
-    cutter = threading.Thread(target=cut_and_grow)
-    cutter.start()
-    try:
+    with meanwhile(cut_and_grow):
         for _ in range(4):
             words = [sys.executable, "-m", "tests.checksum.command", mode, str(source), str(target)]
             done = subprocess.run(words, capture_output=True, text=True, timeout=120)
             assert (done.returncode in (0, 1), done.stderr) == (True, "")
-    finally:
-        over.set()
-        cutter.join()
     assert run(source, target).equal
     assert differences(source, target) == []

@@ -14,7 +14,17 @@ import pytest
 
 from farmd.trees.checksum import DifferenceKind, Options, PassMode, Reads
 from tests.checksum.command import Outcome
-from tests.checksum.rig import FRAME_ENTRIES, FRAME_SCANNED, before_frame, disk, proxied, run, run_over
+from tests.checksum.rig import (
+    FRAME_ENTRIES,
+    FRAME_SCANNED,
+    before_frame,
+    disk,
+    empty_pair,
+    proxied,
+    run,
+    run_over,
+    tmpfs,
+)
 from tests.checksum.trees import differences
 
 pytestmark = pytest.mark.root
@@ -28,9 +38,7 @@ LARGE = 2 << 20
 def pair(tmp_path: Path) -> Iterator[tuple[Path, Path]]:
     """Two directories on an ext4 of their own, in sync, with memos; what is older than the clock's grain is known."""
     with disk(tmp_path, 256) as mount:
-        source, target = mount / "source", mount / "target"
-        source.mkdir()
-        target.mkdir()
+        source, target = empty_pair(mount)
         for number in range(FILES):
             (source / f"f{number}").write_bytes(os.urandom(SIZE))
         time.sleep(0.1)
@@ -255,16 +263,11 @@ def test_a_torn_or_foreign_memo_is_no_memo(pair: tuple[Path, Path]) -> None:
 
 def test_tmpfs_is_never_believed(tmp_path: Path) -> None:
     """Its mapped stores move no time."""
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(tmp_path)], check=True)
-    try:
-        source, target = tmp_path / "source", tmp_path / "target"
-        source.mkdir()
-        target.mkdir()
+    with tmpfs(tmp_path):
+        source, target = empty_pair(tmp_path)
         (source / "f").write_bytes(os.urandom(SIZE))
         time.sleep(0.1)
         for _ in range(2):
             outcome = run(source, target, Options(target, reads=Reads.QUICK), tmp_path / "memo")
             assert outcome.progress.added_to_memo == 0
         assert outcome.progress.bytes_hashed == SIZE
-    finally:
-        subprocess.run(["umount", "-l", str(tmp_path)], check=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.checksum.build import build, fuzz
-from tests.checksum.rig import LONG
+from tests.checksum.rig import LONG, empty_pair
 from tests.checksum.trees import Maker, differences
 
 pytestmark = pytest.mark.root
@@ -60,9 +60,7 @@ def both(program: Path, source: Path, target: Path, mode: int = 0, passes: int =
 @pytest.mark.parametrize("seed", [1, 2] if LONG else [1])
 def test_random_trees_under_sanitizers(tmp_path: Path, sanitizers: str, seed: int) -> None:
     program = build("driver", sanitizers)
-    source, target = tmp_path / "source", tmp_path / "target"
-    source.mkdir()
-    target.mkdir()
+    source, target = empty_pair(tmp_path)
     maker = Maker(seed)
     maker.grow(source, 50)
     maker.grow(target, 30)

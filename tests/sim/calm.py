@@ -13,8 +13,7 @@ from tests.sim.world import MS, SECOND, Farm, World
 def formed(farm: Farm, seed: int = 1) -> World:
     """A farm that has formed and serves everything."""
     world = World(seed, farm)
-    for name in world.hosts:
-        world.boot(name)
+    world.boot_all()
     world.run(3 * SECOND)
     assert world.whole()
     return world

@@ -67,8 +67,7 @@ def forgotten_roll(seed: int) -> str | None:
     world = _formed(seed, 5)
     few = frozenset(world.random.sample(sorted(world.nodes), 2))
     world.file = replace(world.file, id=ConfigId(2), voters=few)
-    for name in sorted(few):
-        world.give(name, world.settings(name))
+    world.give_newest(sorted(few))
     world.run(world.now_ns + SECOND)
     world.network.cut = _between(few, world.nodes - few)
     for name in sorted(few):
@@ -136,8 +135,7 @@ def forgotten_clients(seed: int) -> str | None:
         if what == "death":
             world.power_off(dead)
         else:
-            for name in others:
-                world.give(name, world.settings(name))
+            world.give_newest(others)
         world.run(world.now_ns + SECOND)
     for name in others:
         (planes, *_), services = world.hosts[name].planes, world.hosts[name].services

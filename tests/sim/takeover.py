@@ -24,8 +24,7 @@ class Loss(StrEnum):
 def takeover_ns(seed: int, timing: Timing, loss: Loss, nodes: int, victim: int) -> int:
     """From the fault until others serve every bucket that the victim served."""
     world = World(seed, Farm(nodes, timing=timing))
-    for name in world.hosts:
-        world.boot(name)
+    world.boot_all()
     world.run(3 * SECOND + world.random.randrange(100 * MS))
     assert world.whole()
     name = NodeId(victim)

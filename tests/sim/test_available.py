@@ -106,8 +106,7 @@ def test_the_peer_comes_back_after_a_power_loss() -> None:
     world = two_nodes()
     world.power_off(N0)
     wait(world, 3 * SECOND)
-    world.boot(N0)
-    world.gateway(N0, True)
+    start(world, N0)
     wait(world, 4 * SECOND)
     assert world.whole()
     assert status(world, 0).exclusive
@@ -193,8 +192,7 @@ def test_the_survivor_gets_the_clients_of_a_module_that_ran_on_the_other_node() 
     assert status(world, 1).planes[0].own == ALL_BUCKETS
     assert EventType.REQUEST_DONE in told(world, 1)
 
-    world.boot(N0)
-    world.gateway(N0, True)
+    start(world, N0)
     wait(world, 4 * SECOND)
     assert world.whole()
     assert status(world, 1).planes[0].own == ALL_BUCKETS, "who comes back takes nothing"
@@ -206,8 +204,7 @@ def test_who_serves_alone_drains_the_other_node_for_its_return() -> None:
     wait(world, SECOND)
     world.request(N1, Drain(N0))
     wait(world, 20 * SECOND)
-    world.boot(N0)
-    world.gateway(N0, True)
+    start(world, N0)
     for _ in range(40):
         wait(world, 100 * MS)
         assert status(world, 0).planes[0].own == 0
@@ -216,19 +213,16 @@ def test_who_serves_alone_drains_the_other_node_for_its_return() -> None:
 
 def test_a_single_node_starts_alone() -> None:
     world = World(1, Farm(2, profile=Profile.AVAILABLE))
-    world.boot(N1)
-    world.gateway(N1, True)
+    start(world, N1)
     wait(world, 2 * SECOND)
     assert world.served() == 1.0
 
 
 def test_who_started_alone_lets_the_other_one_in_for_good() -> None:
     world = World(1, Farm(2, profile=Profile.AVAILABLE))
-    world.boot(N1)
-    world.gateway(N1, True)
+    start(world, N1)
     wait(world, 2 * SECOND)
-    world.boot(N0)
-    world.gateway(N0, True)
+    start(world, N0)
     wait(world, 10 * SECOND)
 
     assert {world.hosts[node].voter_set is not None for node in (N0, N1)} == {True}, "without it no change is possible"
@@ -313,8 +307,7 @@ def test_a_majority_is_not_given_up_for_a_new_configuration() -> None:
     wait(world, 3 * SECOND)
     world.farm = replace(world.farm, profile=Profile.EXCLUSIVE)
     world.file = replace(world.file, id=ConfigId(2))
-    for node in (N0, N1):
-        world.give(node, world.settings(node))
+    world.give_newest((N0, N1))
     wait(world, 3 * SECOND)
     assert world.served() == 1.0
     assert status(world, 1).view.config_id == ConfigId(1)

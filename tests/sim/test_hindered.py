@@ -64,8 +64,7 @@ def test_a_new_module_sends_no_client_to_another_one_that_is_dead() -> None:
     names = ("new", *world.file.groups)
     for number, services in enumerate(((first, Service(0, 0), *others), (first, Service(0, 0), *others, first)), 2):
         world.file = replace(world.file, id=ConfigId(number), names=names, services=services)
-        for node in world.hosts:
-            world.give(node, world.settings(node))
+        world.give_newest(world.hosts)
         until_ns = world.now_ns + SECOND
         while world.now_ns < until_ns:
             world.run(world.now_ns + MS // 10)

@@ -279,8 +279,7 @@ def test_a_farm_that_loses_all_power_still_knows_what_people_wanted() -> None:
     for name, host in world.hosts.items():
         host.overrides = Overrides(view.drained, view.weights)  # The daemon has written that down.
         world.power_off(name)
-    for name in world.hosts:
-        world.boot(name)
+    world.boot_all()
     wait(world, 3 * SECOND)
     again = status(world, 0).view
     assert (again.drained, again.weights) == (view.drained, view.weights)

@@ -94,6 +94,16 @@ def roll_out(world: World, watch: Watch | None = None, pace_ns: int = 200 * MS, 
         watch.run(pace_ns) if watch else wait(world, pace_ns)
 
 
+def hang_disk(world: World, name: int, for_ns: int) -> None:
+    """No write of this server ends within `for_ns`."""
+    written, until_ns = world.written, world.now_ns + for_ns
+
+    def late(host: Host, *write: object) -> None:
+        written(host, *write) if host.id != name else world.at(max(until_ns, world.now_ns), written, host, *write)
+
+    world.written = late
+
+
 def names(*numbers: int) -> Names:
     return frozenset(map(NodeId, numbers))
 
@@ -130,8 +140,7 @@ def test_a_drained_server_that_is_removed_and_added_again_serves() -> None:
 def test_a_node_that_the_configuration_takes_out_has_not_failed(informed: tuple[int, ...]) -> None:
     world = formed(Farm(3))
     world.file = replace(world.file, id=ConfigId(world.file.id + 1), nodes=names(0, 1), witnesses=names(2))
-    for name in names(*informed):
-        world.give(name, world.settings(name))
+    world.give_newest(names(*informed))
     wait(world)
     for number in range(3):
         assert status(world, number).view.members == names(0, 1)
@@ -145,8 +154,7 @@ def test_a_service_that_comes_or_goes_moves_no_client_of_another() -> None:
     for services in ((first, Service(0, 0), *others[1:]), (first, *others)):
         before = tuple(host.planes[0].own for host in world.hosts.values())
         world.file = replace(world.file, id=ConfigId(world.file.id + 1), services=services)
-        for name in world.hosts:
-            world.give(name, world.settings(name))
+        world.give_newest(world.hosts)
         until_ns = world.now_ns + 2 * SECOND
         while world.now_ns < until_ns:
             world.run(world.now_ns + MS // 10)
@@ -157,8 +165,7 @@ def test_a_service_that_comes_or_goes_moves_no_client_of_another() -> None:
 def test_a_farm_that_has_just_begun_outlives_any_of_its_servers() -> None:
     for lost in range(3):
         world = World(lost, Farm(3))
-        for name in world.hosts:
-            world.boot(name)
+        world.boot_all()
         while world.served() < 1.0:
             world.run(world.now_ns + MS)
         world.power_off(NodeId(lost))
@@ -169,8 +176,7 @@ def test_a_farm_that_has_just_begun_outlives_any_of_its_servers() -> None:
 def test_one_forgotten_server_keeps_the_old_file_in_force() -> None:
     world = formed(Farm(3))
     world.file = replace(world.file, id=ConfigId(2), services=OTHERWISE)
-    for name in (0, 1):
-        world.give(NodeId(name), world.settings(NodeId(name)))
+    world.give_newest((0, 1))
     wait(world, 5 * SECOND)
     assert world.served() == 1.0
     assert status(world, 0).view.config_id == 1
@@ -181,8 +187,7 @@ def test_a_server_that_comes_back_with_the_old_file_owns_nothing_until_it_has_th
     world.power_off(NodeId(2))
     wait(world, 2 * SECOND)
     world.file = replace(world.file, id=ConfigId(2), services=OTHERWISE)
-    for name in (0, 1):
-        world.give(NodeId(name), world.settings(NodeId(name)))
+    world.give_newest((0, 1))
     wait(world, SECOND)
     assert status(world, 0).view.config_id == 2, "who is down does not hold the others up"
     world.boot(NodeId(2))
@@ -239,17 +244,10 @@ def test_a_voter_whose_disk_has_dropped_the_proposer_does_not_outbid_it(seed: in
     assert all(EventType.LEASE_LOST not in told(world, name) for name in range(5))
 
 
-def test_one_slow_disk_is_asked_for_the_same_list_until_it_has_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_slow_disk_is_asked_for_the_same_list_until_it_has_that() -> None:
     """The quick disks have it already. A new question for each of them would make the ballots run."""
     world = formed(Farm(3))
-    written, until_ns = world.written, world.now_ns + 6 * SECOND
-
-    def late(host: Host, node: Node, voter_set: VoterSet) -> None:
-        written(host, node, voter_set) if host.id != 1 else world.at(
-            max(until_ns, world.now_ns), written, host, node, voter_set
-        )
-
-    monkeypatch.setattr(world, "written", late)
+    hang_disk(world, 1, 6 * SECOND)
     roll_out(world, nodes=names(0, 1), voters=names(0, 1))
     wait(world, 12 * SECOND)
     assert status(world, 0).view.voter_set.lists == (names(0, 1),)
@@ -262,8 +260,7 @@ def test_a_disk_that_had_the_new_list_first_is_waited_for_when_it_is_slow_later(
     world = formed(Farm(3), seed)
     world.disk_ns = (MS, 60 * MS)
     world.file = replace(world.file, id=ConfigId(2), voters=names(0))
-    for name in sorted(world.file.everyone):
-        world.give(name, world.settings(name))
+    world.give_newest(sorted(world.file.everyone))
     while len(status(world, 0).view.voter_set.lists) < 2:
         world.run(world.now_ns + MS)
     world.disk_ns = (4 * SECOND, 9 * SECOND)
@@ -289,8 +286,7 @@ def test_who_dies_while_voters_are_written_to_slow_disks_keeps_nobody_waiting(lo
     """Some disks have the new list already, or have lost the old one; others will follow in half a minute."""
     world = formed(Farm(5), seed=lost)
     world.file = replace(world.file, id=ConfigId(2), voters=names(0, 1, 2))
-    for name in sorted(world.file.everyone):
-        world.give(name, world.settings(name))
+    world.give_newest(sorted(world.file.everyone))
     while len(status(world, 0).view.voter_set.lists) < lists:
         world.run(world.now_ns + MS)
     world.disk_ns = (SECOND, 40 * SECOND)
@@ -329,8 +325,7 @@ def test_new_servers_that_start_first_do_not_found_a_farm_of_their_own() -> None
         world.boot(NodeId(name))
     wait(world, 5 * SECOND)
     assert all(status(world, name).planes[0].own == 0 for name in (3, 4, 5, 6))
-    for name in (0, 1, 2):
-        world.give(NodeId(name), world.settings(NodeId(name)))
+    world.give_newest((0, 1, 2))
     wait(world, 5 * SECOND)
     assert world.whole()
 
@@ -426,8 +421,7 @@ def test_a_roll_that_reaches_a_slow_disk_too_late_costs_no_lease(seed: int, monk
     monkeypatch.setattr(world, "written", late)
     for file in (replace(with_all, id=ConfigId(2), nodes=stay, voters=stay), replace(with_all, id=ConfigId(3))):
         world.file = file
-        for node in stay:
-            world.give(node, world.settings(node))
+        world.give_newest(stay)
         wait(world, rng.randrange(300, 2000) * MS)
     world.give(gone, world.settings(gone))
     world.boot(gone)
@@ -483,16 +477,9 @@ def test_a_farm_comes_back_whose_majority_restarted_with_the_next_roll() -> None
     assert world.served() == 1
 
 
-def test_every_node_knows_who_holds_a_change_of_the_voters_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_node_knows_who_holds_a_change_of_the_voters_up() -> None:
     world = formed(Farm(3))
-    written, until_ns = world.written, world.now_ns + 7 * SECOND
-
-    def late(host: Host, node: Node, voter_set: VoterSet) -> None:
-        written(host, node, voter_set) if host.id != 2 else world.at(
-            max(until_ns, world.now_ns), written, host, node, voter_set
-        )
-
-    monkeypatch.setattr(world, "written", late)
+    hang_disk(world, 2, 7 * SECOND)
     roll_out(world, voters=names(0))
     wait(world, 6 * SECOND)
     for name, host in world.hosts.items():
@@ -532,12 +519,10 @@ def test_a_removed_server_that_runs_on_keeps_no_majority_out(informed: Names, me
         world.power_off(name)
     for number, nodes in ((2, names(1, 2, 3)), (3, names(1, 2, 3)), (4, informed)):
         world.file = replace(world.file, id=ConfigId(number), nodes=names(1, 2, 3), voters=names(1, 2, 3))
-        for name in nodes:
-            world.give(name, world.settings(name))
+        world.give_newest(nodes)
     world.boot(NodeId(0))
     wait(world, 2 * SECOND)
-    for name in world.hosts:
-        world.boot(name)
+    world.boot_all()
     wait(world, 10 * SECOND)
     assert (status(world, 1).view.members, world.served()) == (members, 1)
     assert world.whole() == (members == informed)

@@ -31,8 +31,7 @@ class MovingPair(World):
         self.messages_left: int | None = None
         self.holders: dict[ConfigId, NodeId] = {}
         self.agreements = {name: StoreAgreement(OLD, is_agreed=True) for name in self.hosts}
-        for name in self.hosts:
-            self.boot(name)
+        self.boot_all()
         self.run(3 * SECOND)
 
     def settings(self, name: NodeId) -> Settings:
@@ -47,8 +46,7 @@ class MovingPair(World):
     def move(self, messages: int) -> None:
         """Both servers get the new farm.toml. The cable fails after so many messages."""
         self.file, self.messages_left = replace(self.file, id=NEW), messages
-        for name in self.hosts:
-            self.give(name, self.settings(name))
+        self.give_newest(self.hosts)
         wait(self, 3 * SECOND)
 
     def restart_as_before(self, name: NodeId) -> None:

@@ -33,8 +33,7 @@ class Pair(VotingWorld):
 
 def pair(seed: int = 1, kind: type[Pair] = Pair) -> Pair:
     world = kind(seed, Farm(2))
-    for name in world.hosts:
-        world.boot(name)
+    world.boot_all()
     world.run(3 * SECOND)
     assert world.whole()
     return world
@@ -253,8 +252,7 @@ def test_who_was_taken_out_does_not_go_on_by_the_old_vote(out: NodeId) -> None:
     world = pair()
     other = frozenset({NodeId(1 - out)})
     world.file = replace(world.file, id=ConfigId(2), nodes=other, voters=other)
-    for node in other:
-        world.give(node, world.settings(node))
+    world.give_newest(other)
     wait(world, 3 * SECOND)
     world.network.cut |= BOTH_WAYS
     wait(world, 5 * SECOND)
@@ -273,8 +271,7 @@ def join(step: int) -> None:
     wait(world, 3 * SECOND)
     both = frozenset({N0, N1})
     world.file = replace(world.file, id=ConfigId(2), nodes=both, voters=both)
-    for node in both:
-        world.give(node, world.settings(node))
+    world.give_newest(both)
     world.boot(N1)
     wait(world, step * 100 * MS)
     world.network.cut |= BOTH_WAYS

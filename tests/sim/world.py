@@ -10,7 +10,7 @@ from __future__ import annotations
 import heapq
 import json
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from farmd.cluster.protocol.core import Node
@@ -216,6 +216,10 @@ class World:
         )
         self._tick(host)
 
+    def boot_all(self) -> None:
+        for name in self.hosts:
+            self.boot(name)
+
     def hand_over(self, name: NodeId, gap_ns: int) -> bool:
         """Another engine takes the running one's place, which ends; nothing is heard of them for `gap_ns`."""
         node, host = self._running(name), self.hosts[name]
@@ -251,6 +255,11 @@ class World:
             self._execute(host, node.withdraw(self._local(name)))
             host.tables = {file for file in host.tables if file == host.active}
             self.at(self.now_ns + self.random.randrange(100 * MS), self._offer, host, node)
+
+    def give_newest(self, names: Iterable[NodeId]) -> None:
+        """`give` these servers `file`, in this order."""
+        for name in names:
+            self.give(name, self.settings(name))
 
     def _offer(self, host: Host, node: Node) -> None:
         if host.node is not node:

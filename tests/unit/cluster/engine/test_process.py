@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.clock import boot_ns
+from farmd.base.net.rpc import Line
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine.calls import OfferConfigs
 from farmd.cluster.engine.config_store import EngineStart
@@ -75,14 +76,21 @@ def engine_of(config: FarmConfig, filter_: Filter, transport: Transport) -> Engi
 
 
 @asynccontextmanager
-async def running(config: FarmConfig, filter_: Filter) -> AsyncIterator[None]:
+async def running(config: FarmConfig, filter_: Filter) -> AsyncIterator[Engine]:
     engine = engine_of(config, filter_, Transport(config))
     task = asyncio.create_task(engine.run())
     try:
-        yield
+        yield engine
     finally:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
+
+
+async def connected(config: FarmConfig) -> tuple[Line, asyncio.Task[None]]:
+    """A daemon's line to the engine, and the task that reads it."""
+    link = await Line.connect(config.engine_socket, "the engine")
+    assert link is not None
+    return link, asyncio.create_task(link.listen(lambda _: None))
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 20) -> bool:
@@ -171,14 +179,10 @@ def test_a_slow_start_is_no_stall_but_a_pause_after_it_is(tmp_path: Path, monkey
     monkeypatch.setattr(Engine, "_emit", tell)
 
     async def scene() -> None:
-        config = alone(tmp_path)
-        engine = engine_of(config, Filter(), Transport(config))
-        task = asyncio.create_task(engine.run())
-        assert await until(lambda: late_ns > 0)
-        pause(100)
-        engine._wake()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        async with running(alone(tmp_path), Filter()) as engine:
+            assert await until(lambda: late_ns > 0)
+            pause(100)
+            engine._wake()
 
     asyncio.run(scene())
     assert [milliseconds // 100_000 for milliseconds in stalls_ms] == [1]

@@ -36,7 +36,7 @@ from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.planes import CLOSED
 from tests.raising import raises_kind
 from tests.unit.alone import write_farm
-from tests.unit.cluster.engine.test_process import Filter, alone, before, engine_of, until
+from tests.unit.cluster.engine.test_process import Filter, alone, before, connected, engine_of, until
 from tests.unit.cluster.engine.test_wire import RING, SECOND, meet, opened
 
 pytestmark = pytest.mark.timeout(60)
@@ -126,9 +126,7 @@ def test_a_command_that_fails_closes_the_filter_and_ends_the_engine(
     async def scene() -> None:
         running = asyncio.create_task(engine_of(config, filter_, transport).run())
         assert await until(filter_.accepts_everything)
-        link = await Line.connect(config.engine_socket, "the engine")
-        assert link is not None
-        listener = asyncio.create_task(link.listen(lambda _: None))
+        link, listener = await connected(config)
         breaks.left = 1
         with suppress(FarmError):
             await link.ask("request", kind="weight", member=0, weight=50, group=None)

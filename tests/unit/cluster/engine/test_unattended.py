@@ -16,7 +16,6 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.base.net.rpc import Line
 from farmd.cluster.engine import process as engine_room
 from farmd.cluster.engine import unattended
 from farmd.cluster.engine.config_store import EngineStart
@@ -36,7 +35,7 @@ from farmd.model.rules import MAX_VIPS
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import VoterSet
 from tests.unit import farms
-from tests.unit.cluster.engine.test_process import Filter, alone, before, engine_of, until
+from tests.unit.cluster.engine.test_process import Filter, alone, before, connected, engine_of, running, until
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -61,15 +60,11 @@ async def test_it_serves_on_if_nobody_else_can(tmp_path: Path) -> None:
     """Daemons may be gone on all servers, for example after an upgrade of Python."""
     filter_ = Filter()
 
-    config = alone(tmp_path)
-    engine = engine_of(config, filter_, Transport(config))
-    task = asyncio.create_task(engine.run())
-    assert await until(lambda: gives_away(engine))
-    assert await until(filter_.accepts_everything)
-    await asyncio.sleep(1)
-    assert filter_.accepts_everything()
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
+    async with running(alone(tmp_path), filter_) as engine:
+        assert await until(lambda: gives_away(engine))
+        assert await until(filter_.accepts_everything)
+        await asyncio.sleep(1)
+        assert filter_.accepts_everything()
 
 
 @pytest.mark.parametrize(
@@ -104,9 +99,7 @@ async def test_a_daemon_that_hangs_is_none(tmp_path: Path, monkeypatch: pytest.M
     engine = engine_of(config, filter_, Transport(config))
     task = asyncio.create_task(engine.run())
     assert await until(config.engine_socket.exists)
-    link = await Line.connect(config.engine_socket, "the engine")
-    assert link is not None
-    listener = asyncio.create_task(link.listen(lambda _: None))
+    link, listener = await connected(config)
     await link.ask("pulse")
     assert not gives_away(engine)
     assert await until(lambda: gives_away(engine)), "its line is open, and it asks nothing"
@@ -117,23 +110,17 @@ async def test_a_daemon_that_hangs_is_none(tmp_path: Path, monkeypatch: pytest.M
 async def test_a_daemon_that_begins_again_and_again_and_fails_is_none(tmp_path: Path) -> None:
     filter_ = Filter()
 
-    config = alone(tmp_path)
-    engine = engine_of(config, filter_, Transport(config))
-    task = asyncio.create_task(engine.run())
-    assert await until(config.engine_socket.exists)
-    for _ in range(100):
-        link = await Line.connect(config.engine_socket, "the engine")
-        assert link is not None
-        listener = asyncio.create_task(link.listen(lambda _: None))
-        await link.ask("withdraw")
-        link.close()
-        await listener
-        if gives_away(engine):
-            break
-        await asyncio.sleep(0.1)
-    assert gives_away(engine)
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
+    async with running(config := alone(tmp_path), filter_) as engine:
+        assert await until(config.engine_socket.exists)
+        for _ in range(100):
+            link, listener = await connected(config)
+            await link.ask("withdraw")
+            link.close()
+            await listener
+            if gives_away(engine):
+                break
+            await asyncio.sleep(0.1)
+        assert gives_away(engine)
 
 
 async def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
@@ -143,9 +130,7 @@ async def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
     engine = engine_of(config, filter_, Transport(config))
     task = asyncio.create_task(engine.run())
     assert await until(lambda: gives_away(engine))
-    link = await Line.connect(config.engine_socket, "the engine")
-    assert link is not None
-    listener = asyncio.create_task(link.listen(lambda _: None))
+    link, listener = await connected(config)
     for _ in range(10):
         await link.ask("pulse")
         assert not gives_away(engine)
@@ -216,18 +201,14 @@ async def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
     monkeypatch.setattr(unattended, "way", lambda vip: KernelWay.LOCAL if vip in there else KernelWay.NEIGHBOUR)
     filter_ = Filter()
 
-    config = alone(tmp_path)
-    engine = engine_of(config, filter_, Transport(config))
-    task = asyncio.create_task(engine.run())
-    assert await until(filter_.accepts_everything)
-    engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
-    await asyncio.sleep(0.3)
-    assert not gives_away(engine)
-    there.intersection_update({farms.VIP6})
-    await asyncio.sleep(0.3)
-    assert gives_away(engine) is is_urgent
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
+    async with running(alone(tmp_path), filter_) as engine:
+        assert await until(filter_.accepts_everything)
+        engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
+        await asyncio.sleep(0.3)
+        assert not gives_away(engine)
+        there.intersection_update({farms.VIP6})
+        await asyncio.sleep(0.3)
+        assert gives_away(engine) is is_urgent
 
 
 @pytest.mark.parametrize("case", ["vanishes", "never came", "is retired", "loses its route", "cannot be looked for"])
