@@ -28,13 +28,7 @@ from farmd.base.errors import (
 from farmd.client import Client
 from farmd.findings.catalogue.client import ANSWER_LOST, FARMD_TIMED_OUT, NO_SOCKET, NOBODY_LISTENS
 from tests.raising import raises_kind
-from tests.unit.fake_farmd import Served, clean_environment, farm_status, serving
-
-
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
+from tests.unit.fake_farmd import Served, clean_environment, farm_status
 
 
 def test_answers_are_typed_and_keep_the_whole_envelope(farm: Served) -> None:

@@ -6,13 +6,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import functools
 import os
 import signal
 import ssl
 import subprocess
 import sys
-import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -43,10 +43,9 @@ from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
 pytestmark = pytest.mark.root
 
 
-def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:
+async def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:
     """What one look says; its failure begins with "failed: "."""
-    check = build(ModuleCheck(kind, "x", target, **settings), around or CheckContext())
-    return asyncio.run(said(check))
+    return await said(build(ModuleCheck(kind, "x", target, **settings), around or CheckContext()))
 
 
 async def said(check: ModuleProbe) -> str:
@@ -57,14 +56,9 @@ async def said(check: ModuleProbe) -> str:
         return f"failed: {error}"
 
 
-def served(
-    answer: bytes,
-    test: Callable[[int], Coroutine[Any, Any, None]],
-    tls: ssl.SSLContext | None = None,
-    *,
-    greets: bool = False,
-) -> None:
-    """Run `test` beside a server that sends `answer` to whoever asks, or to whoever comes (`greets`)."""
+@contextlib.asynccontextmanager
+async def served(answer: bytes, tls: ssl.SSLContext | None = None, *, greets: bool = False) -> AsyncIterator[int]:
+    """The port of a server that sends `answer` to whoever asks, or to whoever comes (`greets`)."""
 
     async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
@@ -74,34 +68,26 @@ def served(
             await writer.drain()
         writer.close()
 
-    async def run() -> None:
-        server = await asyncio.start_server(reply, "127.0.0.1", 0, ssl=tls)
-        async with server:
-            await test(server.sockets[0].getsockname()[1])
-
-    asyncio.run(run())
+    async with await asyncio.start_server(reply, "127.0.0.1", 0, ssl=tls) as server:
+        yield server.sockets[0].getsockname()[1]
 
 
-def test_tcp() -> None:
-    async def test(port: int) -> None:
-        assert "accepts" in await said(build(ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}"), CheckContext()))
-
-    served(b"", test)
-    assert look(CheckKind.TCP, "127.0.0.1:1") == "failed: nothing listens on 127.0.0.1:1"
+async def test_tcp() -> None:
+    async with served(b"") as port:
+        assert "accepts" in await look(CheckKind.TCP, f"127.0.0.1:{port}")
+    assert await look(CheckKind.TCP, "127.0.0.1:1") == "failed: nothing listens on 127.0.0.1:1"
 
 
-def test_a_check_of_a_vip_that_a_balancer_outside_has_asks_this_server() -> None:
+async def test_a_check_of_a_vip_that_a_balancer_outside_has_asks_this_server() -> None:
     config = farms.config()
     me = replace(config.me, addresses=(ip_address("127.0.0.1"),))
     around = CheckContext(reached=replace(config, me=me, outside_vips=frozenset(config.vips)).reached)
 
-    async def test(port: int) -> None:
+    async with served(b"HTTP/1.1 200 OK\r\n\r\n") as port:
         for vip in config.vips:
             place = at_port(vip, str(port))
-            assert "accepts" in await said(build(ModuleCheck(CheckKind.TCP, "x", place), around))
-            assert "200 in" in await said(build(ModuleCheck(CheckKind.HTTP, "x", f"http://{place}/"), around))
-
-    served(b"HTTP/1.1 200 OK\r\n\r\n", test)
+            assert "accepts" in await look(CheckKind.TCP, place, around)
+            assert "200 in" in await look(CheckKind.HTTP, f"http://{place}/", around)
 
 
 @pytest.mark.parametrize(
@@ -118,12 +104,9 @@ def test_a_check_of_a_vip_that_a_balancer_outside_has_asks_this_server() -> None
         (b"", {}, "gave no answer to HTTP"),
     ],
 )
-def test_http(answer: bytes, settings: dict[str, Any], expected: str) -> None:
-    async def test(port: int) -> None:
-        check = ModuleCheck(CheckKind.HTTP, "x", f"http://127.0.0.1:{port}/a?b", **settings)
-        assert expected in await said(build(check, CheckContext()))
-
-    served(answer, test)
+async def test_http(answer: bytes, settings: dict[str, Any], expected: str) -> None:
+    async with served(answer) as port:
+        assert expected in await look(CheckKind.HTTP, f"http://127.0.0.1:{port}/a?b", **settings)
 
 
 @pytest.mark.parametrize(
@@ -137,12 +120,9 @@ def test_http(answer: bytes, settings: dict[str, Any], expected: str) -> None:
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "closes connections"),
     ],
 )
-def test_postgresql(answer: bytes, expected: str) -> None:
-    async def test(port: int) -> None:
-        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql")
-        assert expected in await said(build(check, CheckContext()))
-
-    served(answer, test)
+async def test_postgresql(answer: bytes, expected: str) -> None:
+    async with served(answer) as port:
+        assert expected in await look(CheckKind.TCP, f"127.0.0.1:{port}", speaks="postgresql")
 
 
 @pytest.mark.parametrize(
@@ -154,50 +134,40 @@ def test_postgresql(answer: bytes, expected: str) -> None:
         (b"", "closes connections"),
     ],
 )
-def test_mysql(answer: bytes, expected: str) -> None:
-    async def test(port: int) -> None:
-        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
-        assert expected in await said(build(check, CheckContext()))
-
-    served(answer, test, greets=True)
+async def test_mysql(answer: bytes, expected: str) -> None:
+    async with served(answer, greets=True) as port:
+        assert expected in await look(CheckKind.TCP, f"127.0.0.1:{port}", speaks="mysql")
 
 
-def test_the_check_names_a_user_to_mariadb_which_logs_each_nameless_client() -> None:
-    async def test() -> bytes:
-        heard = asyncio.Queue()
+async def test_the_check_names_a_user_to_mariadb_which_logs_each_nameless_client() -> None:
+    heard = asyncio.Queue()
 
-        async def greet(reader, writer):
-            writer.write(b"\x5a\0\0\0\x0a5.5.5-10.11.6-MariaDB\0")
-            heard.put_nowait(await reader.readexactly(int.from_bytes((await reader.readexactly(4))[:3], "little")))
-            writer.close()
+    async def greet(reader, writer):
+        writer.write(b"\x5a\0\0\0\x0a5.5.5-10.11.6-MariaDB\0")
+        heard.put_nowait(await reader.readexactly(int.from_bytes((await reader.readexactly(4))[:3], "little")))
+        writer.close()
 
-        async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
-            check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{server.sockets[0].getsockname()[1]}", speaks="mysql")
-            assert "takes clients" in await said(build(check, CheckContext()))
-            return await heard.get()
-
-    assert asyncio.run(test())[32:].startswith(b"farmd-check\0\0")
+    async with await asyncio.start_server(greet, "127.0.0.1", 0) as server:
+        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{server.sockets[0].getsockname()[1]}", speaks="mysql")
+        assert "takes clients" in await said(build(check, CheckContext()))
+        assert (await heard.get())[32:].startswith(b"farmd-check\0\0")
 
 
-def test_a_mysql_that_knows_no_account_at_the_callers_address_has_answered() -> None:
+async def test_a_mysql_that_knows_no_account_at_the_callers_address_has_answered() -> None:
     """With `skip-name-resolve` it says that of 127.0.0.1, too."""
 
-    async def test(port: int) -> None:
+    async with served(b"\x15\0\0\0\xff\x6a\x04Host is not allowed", greets=True) as port:
         check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="mysql")
         assert "takes clients" in await said(build(check, CheckContext(from_afar=True)))
         assert "takes clients" in await said(build(check, CheckContext()))
 
-    served(b"\x15\0\0\0\xff\x6a\x04Host is not allowed", test, greets=True)
 
-
-def test_a_postgresql_that_recovers_from_a_crash_gets_time() -> None:
-    async def test(port: int) -> None:
+async def test_a_postgresql_that_recovers_from_a_crash_gets_time() -> None:
+    async with served(b"E\0\0\0\x12C57P03\0Mwait\0\0") as port:
         with pytest.raises(ComingBack):
             await build(
                 ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="postgresql"), CheckContext()
             ).poll()
-
-    served(b"E\0\0\0\x12C57P03\0Mwait\0\0", test)
 
 
 def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
@@ -214,81 +184,78 @@ def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
         asyncio.run(said(check))
 
 
-def test_a_port_without_tls_is_no_https() -> None:
-    async def test(port: int) -> None:
-        check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/")
-        assert "speaks no TLS" in await said(build(check, CheckContext()))
-
-    served(b"HTTP/1.1 200 OK\r\n\r\n", test)
+async def test_a_port_without_tls_is_no_https() -> None:
+    async with served(b"HTTP/1.1 200 OK\r\n\r\n") as port:
+        assert "speaks no TLS" in await look(CheckKind.HTTP, f"https://127.0.0.1:{port}/")
 
 
-def test_a_certificate_that_ends_soon(tmp_path: Path) -> None:
+async def test_a_certificate_that_ends_soon(tmp_path: Path) -> None:
     (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "pem")
 
-    async def test(port: int) -> None:
+    async with served(b"HTTP/1.1 200 OK\r\n\r\n", tls) as port:
         check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/", certificate_s=3600)
         assert "200 in" in await said(build(check, CheckContext()))
         check = replace(check, certificate_s=100 * 365 * 86400)
         assert f"the certificate of 127.0.0.1:{port} ends on 2" in await said(build(check, CheckContext()))
 
-    served(b"HTTP/1.1 200 OK\r\n\r\n", test, tls)
 
-
-def test_processes_are_counted_by_name_and_command_line() -> None:
-    with subprocess.Popen(["sleep", "54321"]) as process:
-        time.sleep(0.2)
-        assert look(CheckKind.PROCESS, "sleep", arguments="54321") == "1 process sleep"
-        assert "more than 0" in look(CheckKind.PROCESS, "sleep", arguments="54321", at_least=0, at_most=0)
-        assert "fewer than 2" in look(CheckKind.PROCESS, "sl..p", arguments="54321", at_least=2)
+async def test_processes_are_counted_by_name_and_command_line() -> None:
+    with subprocess.Popen(["sleep", "54321"]) as process:  # noqa: ASYNC220 - nothing else runs in this loop
+        await asyncio.sleep(0.2)
+        assert await look(CheckKind.PROCESS, "sleep", arguments="54321") == "1 process sleep"
+        assert "more than 0" in await look(CheckKind.PROCESS, "sleep", arguments="54321", at_least=0, at_most=0)
+        assert "fewer than 2" in await look(CheckKind.PROCESS, "sl..p", arguments="54321", at_least=2)
         process.kill()
-    time.sleep(0.2)
-    assert look(CheckKind.PROCESS, "sleep", arguments="54321") == "failed: no process sleep runs"
+    await asyncio.sleep(0.2)
+    assert await look(CheckKind.PROCESS, "sleep", arguments="54321") == "failed: no process sleep runs"
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_an_address_answers_pings_and_is_here(address: str) -> None:
-    assert look(CheckKind.PING, address) == f"{address} answers"
-    assert look(CheckKind.ADDRESS, address) == f"this server has {address}"
+async def test_an_address_answers_pings_and_is_here(address: str) -> None:
+    assert await look(CheckKind.PING, address) == f"{address} answers"
+    assert await look(CheckKind.ADDRESS, address) == f"this server has {address}"
 
 
-def test_an_address_that_is_elsewhere() -> None:
-    assert look(CheckKind.ADDRESS, "192.0.2.77") == "failed: this server does not have 192.0.2.77"
+async def test_an_address_that_is_elsewhere() -> None:
+    assert await look(CheckKind.ADDRESS, "192.0.2.77") == "failed: this server does not have 192.0.2.77"
 
 
-def test_interfaces() -> None:
-    assert look(CheckKind.INTERFACE, "lo") == "lo has a carrier"
-    assert look(CheckKind.INTERFACE, "none0") == "failed: there is no interface none0"
-    assert "the server has no interface with 192.0.2.77" in look(CheckKind.INTERFACE, "192.0.2.77")
+async def test_interfaces() -> None:
+    assert await look(CheckKind.INTERFACE, "lo") == "lo has a carrier"
+    assert await look(CheckKind.INTERFACE, "none0") == "failed: there is no interface none0"
+    assert "the server has no interface with 192.0.2.77" in await look(CheckKind.INTERFACE, "192.0.2.77")
 
 
-def test_scripts(tmp_path: Path) -> None:
+async def test_scripts(tmp_path: Path) -> None:
     script = tmp_path / "look"
     script.write_text('#!/bin/sh\necho first; echo "$2 $WHO"; exit $1\n')
     script.chmod(0o755)
     around = CheckContext(tmp_path, {"WHO": "me"})
 
-    assert look(CheckKind.SCRIPT, "look", around, arguments="0 well") == "well me"
-    assert look(CheckKind.SCRIPT, "look", around, arguments="3 'queue full'") == "failed: look says: queue full me"
-    assert "cannot be run" in look(CheckKind.SCRIPT, "other", around)
+    assert await look(CheckKind.SCRIPT, "look", around, arguments="0 well") == "well me"
+    assert (
+        await look(CheckKind.SCRIPT, "look", around, arguments="3 'queue full'") == "failed: look says: queue full me"
+    )
+    assert "cannot be run" in await look(CheckKind.SCRIPT, "other", around)
 
 
-def test_a_script_is_heard_to_its_end(tmp_path: Path) -> None:
+async def test_a_script_is_heard_to_its_end(tmp_path: Path) -> None:
     """It says more than a pipe holds, in pieces, and leaves a process behind that keeps the pipe open."""
     script = tmp_path / "look"
     script.write_text("#!/bin/sh\nsleep 54322 &\necho first; sleep 0.2; seq 100000; echo last\n")
     script.chmod(0o755)
 
-    assert look(CheckKind.SCRIPT, "look", CheckContext(tmp_path, {})) == "last"
+    assert await look(CheckKind.SCRIPT, "look", CheckContext(tmp_path, {})) == "last"
 
 
-def test_another_module() -> None:
+async def test_another_module() -> None:
     states = {"db": OtherModule("UP (Ready)", is_ready=True), "web": OtherModule("WAIT (NotReady)")}
     around = CheckContext(module_state=states.__getitem__)
 
-    assert look(CheckKind.MODULE, "db", around) == "module db is UP (Ready)"
-    assert look(CheckKind.MODULE, "web", around) == "failed: module web is WAIT (NotReady)"
+    assert await look(CheckKind.MODULE, "db", around) == "module db is UP (Ready)"
+    assert await look(CheckKind.MODULE, "web", around) == "failed: module web is WAIT (NotReady)"
 
 
 ANSWER = bytes.fromhex(
@@ -315,16 +282,13 @@ async def name_server() -> AsyncIterator[int]:
     await asyncio.sleep(0)  # The loop closes the socket in its next turn.
 
 
-def test_name_servers() -> None:
-    async def run() -> None:
-        async with name_server() as port:
-            assert await said(DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.7"))) == "127.0.0.1 answers for a"
-            assert "says 192.0.2.7 for a, not 192.0.2.8" in await said(
-                DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.8"))
-            )
-        assert "does not answer" in await said(DnsCheck("a", "127.0.0.1", port, None))
-
-    asyncio.run(run())
+async def test_name_servers() -> None:
+    async with name_server() as port:
+        assert await said(DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.7"))) == "127.0.0.1 answers for a"
+        assert "says 192.0.2.7 for a, not 192.0.2.8" in await said(
+            DnsCheck("a", "127.0.0.1", port, ip_address("192.0.2.8"))
+        )
+    assert "does not answer" in await said(DnsCheck("a", "127.0.0.1", port, None))
     with pytest.raises(CheckFailed, match="no such name"):
         addresses(b"\0\0\x81\x83" + bytes(8))
 
@@ -366,12 +330,24 @@ class Scripted(ModuleProbe):
         self.event.clear()
 
 
+def hurried(test):
+    """Have an `async def` test wait for no real time."""
+
+    @functools.wraps(test)
+    def run(**arguments):
+        with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=HurriedLoop) as runner:
+            turn_with_the_loop(patch)
+            runner.run(test(**arguments))
+
+    return run
+
+
 @pytest.fixture
-def hurried(monkeypatch):
-    """As `asyncio.run`, in no real time."""
-    turn_with_the_loop(monkeypatch)
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        yield runner.run
+def group():
+    group = ControlGroup(f"test-{os.getpid()}")
+    yield group
+    asyncio.run(group.kill())
+    group.remove()
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -380,60 +356,50 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.005)
 
 
-def test_a_check_that_hangs_or_breaks_is_a_failed_check(hurried) -> None:
-    async def run() -> None:
-        check = Scripted()
-        watch = CheckWatch(check, PollPace(60.0, 0.05, 1, 1), lambda: None)
-        await until(lambda: watch.state is ResourceState.UP)
+@hurried
+async def test_a_check_that_hangs_or_breaks_is_a_failed_check():
+    check = Scripted()
+    watch = CheckWatch(check, PollPace(60.0, 0.05, 1, 1), lambda: None)
+    await until(lambda: watch.state is ResourceState.UP)
 
-        check.hangs = True
-        check.event.set()
-        await until(lambda: watch.state is ResourceState.DOWN)
-        assert watch.text == "it gave no answer within 0.05 s"
+    check.hangs = True
+    check.event.set()
+    await until(lambda: watch.state is ResourceState.DOWN)
+    assert watch.text == "it gave no answer within 0.05 s"
 
-        check.hangs, check.says = False, RuntimeError("boom")
-        check.event.set()
-        await until(lambda: "boom" in watch.text)
-        watch.stop()
-
-    hurried(run())
+    check.hangs, check.says = False, RuntimeError("boom")
+    check.event.set()
+    await until(lambda: "boom" in watch.text)
+    watch.stop()
 
 
-def test_a_checker_that_stands_still_or_says_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_checker_that_stands_still_or_says_nothing(group, tmp_path, monkeypatch):
     """The first one is started again. The second one may speak only if something is wrong."""
     monkeypatch.setattr(looping, "_POLL_S", 0.1)
     monkeypatch.setattr(looping, "_AGAIN_S", 0.0)
     (script := tmp_path / "look").write_text(f"#!/bin/sh\necho >> {tmp_path}/runs\nexec sleep 60\n")
     script.chmod(0o755)
-    group = ControlGroup(f"test-{os.getpid()}")
 
-    async def run() -> None:
-        checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None)
-        runs = tmp_path / "runs"
-        await until(lambda: runs.exists() and bool(group.processes()))
-        assert checker.text == "look has not said anything yet"
-        monkeypatch.setattr(looping, "_SILENT_S", 0.0)
-        await until(lambda: checker.good is True)
-        for process in group.processes():
-            os.kill(process, signal.SIGSTOP)
-        await until(lambda: len(runs.read_text()) > 1)
-        checker.set(ResourceState.DOWN)
-        assert checker.good is False
-        checker.stop()
+    checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None)
+    runs = tmp_path / "runs"
+    await until(lambda: runs.exists() and bool(group.processes()))
+    assert checker.text == "look has not said anything yet"
+    monkeypatch.setattr(looping, "_SILENT_S", 0.0)
+    await until(lambda: checker.good is True)
+    for process in group.processes():
+        os.kill(process, signal.SIGSTOP)
+    await until(lambda: len(runs.read_text()) > 1)
+    checker.set(ResourceState.DOWN)
+    assert checker.good is False
+    checker.stop()
 
-        # What was just started need not be well at once, but soon.
-        monkeypatch.setattr(looping, "_SILENT_S", 60.0)
-        checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None, 0.3)
-        checker.set(ResourceState.DOWN)
-        assert (checker.good, checker.state) == (None, ResourceState.INIT)
-        await until(lambda: checker.good is False)
-        checker.stop()
-
-    try:
-        asyncio.run(run())
-    finally:
-        asyncio.run(group.kill())
-        group.remove()
+    # What was just started need not be well at once, but soon.
+    monkeypatch.setattr(looping, "_SILENT_S", 60.0)
+    checker = LoopingScript([str(script)], group, {"PATH": os.environ["PATH"]}, lambda: None, 0.3)
+    checker.set(ResourceState.DOWN)
+    assert (checker.good, checker.state) == (None, ResourceState.INIT)
+    await until(lambda: checker.good is False)
+    checker.stop()
 
 
 @pytest.mark.parametrize(
@@ -467,29 +433,23 @@ async def test_what_farmd_itself_lacks_is_no_fault_of_the_application(
 
 
 @pytest.mark.root
-def test_a_command_that_systemd_does_not_start_is_unknown_and_one_that_fails_is_down(monkeypatch):
-    group = ControlGroup(f"test-not-run-{os.getpid()}")
+async def test_a_command_that_systemd_does_not_start_is_unknown_and_one_that_fails_is_down(group, monkeypatch):
     monkeypatch.setattr(watching, "_LACK_S", 0.01)
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "unconfined", lambda *_: ["sh", "-c", "echo no bus; exit 1"])
 
-    async def run():
-        watch = CheckWatch(CommandCheck("mine", "exit 1", "", {}, group), PollPace(60, 30, 1, 1), lambda: None)
-        await until(lambda: "no bus" in watch.not_run)
-        assert (watch.good, watch.state) == (None, ResourceState.INIT)
-        monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
-        await until(lambda: watch.state is ResourceState.DOWN)
-        assert watch.not_run == ""
-        watch.stop()
-
-    try:
-        asyncio.run(run())
-    finally:
-        asyncio.run(group.kill())
-        group.remove()
+    watch = CheckWatch(CommandCheck("mine", "exit 1", "", {}, group), PollPace(60, 30, 1, 1), lambda: None)
+    await until(lambda: "no bus" in watch.not_run)
+    assert (watch.good, watch.state) == (None, ResourceState.INIT)
+    monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
+    await until(lambda: watch.state is ResourceState.DOWN)
+    assert watch.not_run == ""
+    watch.stop()
 
 
-def test_a_farmd_that_stood_still_does_not_blame_the_application(hurried) -> None:
+@pytest.mark.parametrize("timeout_s", [10.0, 0.25])
+@hurried
+async def test_a_farmd_that_stood_still_does_not_blame_the_application(timeout_s):
     class Timed(ModuleProbe):
         """Takes the application for slow if the poll itself took long."""
 
@@ -503,23 +463,20 @@ def test_a_farmd_that_stood_still_does_not_blame_the_application(hurried) -> Non
                 raise CheckFailed("the answer took long")
             return "well"
 
-    async def run(timeout_s: float) -> None:
-        news: list[str] = []
-        check = Timed()
-        watch = CheckWatch(check, PollPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
-        for polls in (0, 1):
-            while check.asked == polls:  # noqa: ASYNC110 - what is waited for is the code's own state
-                await asyncio.sleep(0.005)
-            asyncio.get_running_loop().stand_still(0.3)  # farmd reads a long configuration
-        await until(lambda: watch.good is not None)
-        watch.stop()
-        assert news == ["well"]
-
-    hurried(run(10.0))
-    hurried(run(0.25))
+    news: list[str] = []
+    check = Timed()
+    watch = CheckWatch(check, PollPace(0.05, timeout_s, 1, 1), lambda: news.append(watch.text))
+    for polls in (0, 1):
+        while check.asked == polls:  # noqa: ASYNC110 - what is waited for is the code's own state
+            await asyncio.sleep(0.005)
+        asyncio.get_running_loop().stand_still(0.3)  # farmd reads a long configuration
+    await until(lambda: watch.good is not None)
+    watch.stop()
+    assert news == ["well"]
 
 
-def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still(hurried) -> None:
+@hurried
+async def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still():
     class Hangs(ModuleProbe):
         asked = 0
 
@@ -529,17 +486,15 @@ def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still(hurried
                 asyncio.get_running_loop().stand_still(0.03)  # a busy server
                 await asyncio.sleep(0.07)
 
-    async def run() -> None:
-        check = Hangs()
-        watch = CheckWatch(check, PollPace(0.05, 1.0, 1, 1), lambda: None)
-        await until(lambda: watch.good is not None)
-        watch.stop()
-        assert (watch.good, check.asked) == (False, 1)
-
-    hurried(run())
+    check = Hangs()
+    watch = CheckWatch(check, PollPace(0.05, 1.0, 1, 1), lambda: None)
+    await until(lambda: watch.good is not None)
+    watch.stop()
+    assert (watch.good, check.asked) == (False, 1)
 
 
-def test_what_was_just_started_may_take_a_while(hurried) -> None:
+@hurried
+async def test_what_was_just_started_may_take_a_while():
     """Without that an application that takes ten seconds to listen is started again and again."""
     answers = [CheckFailed("nothing listens")] * 4 + ["well"]
 
@@ -557,45 +512,41 @@ def test_what_was_just_started_may_take_a_while(hurried) -> None:
         watch.stop()
         return states
 
-    assert ResourceState.DOWN not in hurried(run(60.0))
+    assert ResourceState.DOWN not in await run(60.0)
     answers[:0] = [CheckFailed("nothing listens")] * 4
-    assert ResourceState.DOWN in hurried(run(0.0))
+    assert ResourceState.DOWN in await run(0.0)
 
 
-def test_a_service_that_is_restarted_by_hand_has_time_to_come_back(hurried) -> None:
-    async def run() -> None:
-        news: list[tuple[bool | None, ResourceState]] = []
-        check = Scripted()
-        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
-        await until(lambda: watch.state is ResourceState.UP)
+@hurried
+async def test_a_service_that_is_restarted_by_hand_has_time_to_come_back():
+    news: list[tuple[bool | None, ResourceState]] = []
+    check = Scripted()
+    watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
+    await until(lambda: watch.state is ResourceState.UP)
 
-        check.says = ComingBack("nginx.service is activating")
-        check.event.set()
-        await until(lambda: watch.good is False)
-        await asyncio.sleep(0.2)
-        check.says = None
-        await until(lambda: watch.good is True)
-        watch.stop()
+    check.says = ComingBack("nginx.service is activating")
+    check.event.set()
+    await until(lambda: watch.good is False)
+    await asyncio.sleep(0.2)
+    check.says = None
+    await until(lambda: watch.good is True)
+    watch.stop()
 
-        assert news == [(True, "up"), (False, "up"), (True, "up")]
-
-    hurried(run())
+    assert news == [(True, "up"), (False, "up"), (True, "up")]
 
 
-def test_what_does_not_come_back_is_polled_as_seldom_as_anything(hurried, monkeypatch: pytest.MonkeyPatch) -> None:
+@hurried
+async def test_what_does_not_come_back_is_polled_as_seldom_as_anything(monkeypatch):
     monkeypatch.setattr(watching, "_PATIENCE_S", 0.1)
 
-    async def run() -> None:
-        check = Scripted()
-        check.says = ComingBack("no process runs")
-        watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: None)
-        await until(lambda: watch.state is ResourceState.DOWN)
-        polls = check.polls
-        await asyncio.sleep(0.3)
-        watch.stop()
-        assert check.polls == polls
-
-    hurried(run())
+    check = Scripted()
+    check.says = ComingBack("no process runs")
+    watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: None)
+    await until(lambda: watch.state is ResourceState.DOWN)
+    polls = check.polls
+    await asyncio.sleep(0.3)
+    watch.stop()
+    assert check.polls == polls
 
 
 async def test_a_process_that_comes_after_its_start_script_has_not_failed() -> None:

@@ -5,10 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.checks.kinds import build
-from farmd.checks.probe import CheckContext
-from farmd.config.module.values import CheckKind, ModuleCheck
-from tests.unit.checks.test_checks import said, served
+from farmd.config.module.values import CheckKind
+from tests.unit.checks.test_checks import look, served
 
 
 @pytest.mark.parametrize(
@@ -21,9 +19,6 @@ from tests.unit.checks.test_checks import said, served
         (b"", "closes connections"),
     ],
 )
-def test_redis_takes_clients_when_it_has_loaded_its_data(answer: bytes, expected: str) -> None:
-    async def test(port: int) -> None:
-        check = ModuleCheck(CheckKind.TCP, "x", f"127.0.0.1:{port}", speaks="redis")
-        assert expected in await said(build(check, CheckContext()))
-
-    served(answer, test)
+async def test_redis_takes_clients_when_it_has_loaded_its_data(answer: bytes, expected: str) -> None:
+    async with served(answer) as port:
+        assert expected in await look(CheckKind.TCP, f"127.0.0.1:{port}", speaks="redis")

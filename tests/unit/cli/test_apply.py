@@ -4,12 +4,10 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from farmd.cli.main import run
 from farmd.cli.output import envelope
 from farmd.client import Client
 
@@ -20,9 +18,7 @@ MEMBERS_STAY = "The servers keep their new addresses and names, even if nobody c
 
 @pytest.mark.parametrize("is_made", [False, True], ids=["before the change", "after the change"])
 @pytest.mark.parametrize("confirm_s", [0, 60])
-def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], confirm_s: int, is_made: bool
-) -> None:
+def test_apply_goes_on_when_a_restart_cuts_the_answer_off(ctl, tmp_path, monkeypatch, confirm_s, is_made):
     number, requests = 4, 0
 
     def exchange(_: Client, method: str, target: str, *_rest: object) -> tuple[int, bytes]:
@@ -47,8 +43,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
         return 200, json.dumps(envelope(kind, data)).encode()
 
     monkeypatch.setattr(Client, "_exchange", exchange)
-    assert run(["--socket", str(tmp_path / "api.sock"), "apply", "--confirm", str(confirm_s)]) == 0
-    said = capsys.readouterr()
+    said = ctl("--socket", str(tmp_path / "api.sock"), "apply", "--confirm", str(confirm_s))
     assert (number, "no HTTP" in said.err) == (5, False)
     assert said.err.count(CHANGES) == 1
     assert ("unless you run `farmctl confirm`" in said.out) == bool(confirm_s)
@@ -69,7 +64,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(
         ({}, f"+ port = 81\n\n{MEMBERS_STAY}", "the new server addresses and server names will"),
     ],
 )
-def test_apply_says_what_its_undo_keeps_also_through_an_older_farmd(monkeypatch, capsys, answer, difference, undo):
+def test_apply_says_what_its_undo_keeps_also_through_an_older_farmd(ctl, monkeypatch, answer, difference, undo):
     now = {"revision": {"number": 5, "confirm_s": 60}, "is_in_force": True, "confirm_left_s": 15.5, **answer}
     answers = {
         ("POST", "/v1/configuration"): envelope("Change", {"revision": 5, "difference": difference, "text": "-"}),
@@ -78,5 +73,4 @@ def test_apply_says_what_its_undo_keeps_also_through_an_older_farmd(monkeypatch,
     }
     monkeypatch.setattr(Client, "_exchange", lambda _, *call: (200, json.dumps(answers[call[:2]]).encode()))
 
-    assert run(["--socket", "api.sock", "apply", "--confirm", "60"]) == 0
-    assert f"in force; {undo}" in capsys.readouterr().out
+    assert f"in force; {undo}" in ctl("--socket", "api.sock", "apply", "--confirm", "60").out

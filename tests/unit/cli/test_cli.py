@@ -13,7 +13,6 @@ import stat
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -45,17 +44,6 @@ from tests.unit.fake_farmd import (
     serving,
 )
 
-
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
-
-
-def ctl(farm: Served, *arguments: str) -> int:
-    return run(["--socket", str(farm.path), *arguments])
-
-
 # -- exit codes and errors --------------------------------------------------------------------------------------------
 
 
@@ -83,29 +71,26 @@ def test_every_kind_of_error_has_its_exit_code() -> None:
     assert seen == expected
 
 
-def test_the_help_lists_every_exit_code(capsys) -> None:
-    run(["help", "exit-codes"])
-    text = capsys.readouterr().out
+def test_the_help_lists_every_exit_code(ctl):
+    text = ctl("help", "exit-codes").out
     assert set(MEANING) == set(ExitCode)
     for code, meaning in MEANING.items():
         assert re.search(rf"^ +{int(code)}  {re.escape(meaning)}$", text, re.MULTILINE)
 
 
 @pytest.mark.parametrize("arguments", [[], ["lab"]])
-def test_no_verb_shows_the_help(arguments: list[str], capsys) -> None:
-    code = run(arguments)
+def test_no_verb_shows_the_help(ctl, arguments):
+    out, err = ctl(*arguments)
 
-    out, err = capsys.readouterr()
-    assert (code, err) == (0, "")
+    assert err == ""
     assert "Usage: farmctl" in out
 
 
 @pytest.mark.parametrize("family", [["module"], ["mirror"], ["user"], ["lab"]])
-def test_the_list_of_verbs_has_whole_sentences(family: list[str], capsys, monkeypatch) -> None:
+def test_the_list_of_verbs_has_whole_sentences(ctl, family, monkeypatch):
     """A sentence that is too long for a terminal of 80 columns would end in "..."."""
     monkeypatch.setenv("COLUMNS", "80")
-    run([*family, "--help"])
-    listed = capsys.readouterr().out.partition("Commands:")[2].partition("\n\n")[0]
+    listed = ctl(*family, "--help").out.partition("Commands:")[2].partition("\n\n")[0]
     assert listed.count("\n") > 4
     assert [line for line in listed.splitlines() if line.endswith("...")] == []
 
@@ -126,11 +111,10 @@ def test_the_list_of_verbs_has_whole_sentences(family: list[str], capsys, monkey
         (["explain", "somewhere"], "farmctl: somewhere: it is not an address"),
     ],
 )
-def test_wrong_usage_is_2_and_one_line_on_stderr(arguments: list[str], says: str, capsys) -> None:
-    code = run(arguments)
+def test_wrong_usage_is_2_and_one_line_on_stderr(ctl, arguments, says):
+    out, err = ctl(*arguments, code=2)
 
-    out, err = capsys.readouterr()
-    assert (code, out) == (2, "")
+    assert out == ""
     assert err.startswith(says)
     assert err.count("\n") == 1
 
@@ -181,18 +165,17 @@ def test_a_socket_that_one_may_not_open_is_5() -> None:
 
 
 def test_refused_and_not_found_come_from_the_daemon(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "drain", "node1") == 8
-    assert ctl(farm, "ready", "node9") == 4
+    assert run(["drain", "node1"]) == 8
+    assert run(["ready", "node9"]) == 4
     assert capsys.readouterr().err == (
         "farmctl: drain node1: no other node would serve. Bring another node up first, or use --force.\n"
         "farmctl: node node9: the farm has no such member. It has node1, node2, node3.\n"
     )
 
 
-def test_a_fault_inside_farmd_is_1(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_fault_inside_farmd_is_1(ctl, farm):
     farm.backend.fault = ZeroDivisionError("oh")
-    assert ctl(farm, "status") == 1
-    assert "ZeroDivisionError: oh" in capsys.readouterr().err
+    assert "ZeroDivisionError: oh" in ctl("status", code=1).err
 
 
 def test_a_reader_that_goes_away_is_141_and_silent(farm: Served) -> None:
@@ -308,9 +291,8 @@ def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyP
         agree("Add this module?")
 
 
-def test_version(capsys) -> None:
-    assert run(["--version"]) == 0
-    assert re.fullmatch(r"farmctl \d+\.\d+\.\d+\S*\n", capsys.readouterr().out)
+def test_version(ctl):
+    assert re.fullmatch(r"farmctl \d+\.\d+\.\d+\S*\n", ctl("--version").out)
 
 
 # -- explain ----------------------------------------------------------------------------------------------------------
@@ -360,7 +342,7 @@ def test_services() -> None:
 
 
 def test_explain_reads_like_this(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "explain", "203.0.113.7:51514", "10.77.0.100:80/tcp") == 0
+    assert run(["explain", "203.0.113.7:51514", "10.77.0.100:80/tcp"]) == 0
     assert farm.backend.asked == [("explain", "203.0.113.7", 51514, "10.77.0.100", 80, "tcp")]
     assert capsys.readouterr().out == (
         """\
@@ -377,8 +359,8 @@ client 203.0.113.7:51514 -> node2
 
 
 def test_explain_asks_about_other_packets(farm: Served) -> None:
-    assert ctl(farm, "explain", "203.0.113.7", "10.77.0.100", "--packet", "echo") == 0
-    assert ctl(farm, "explain", "203.0.113.7:5", "10.77.0.100:53/udp", "--packet", "lost-fragment", "--id", "7") == 0
+    assert run(["explain", "203.0.113.7", "10.77.0.100", "--packet", "echo"]) == 0
+    assert run(["explain", "203.0.113.7:5", "10.77.0.100:53/udp", "--packet", "lost-fragment", "--id", "7"]) == 0
     assert farm.backend.asked == [
         ("explain", "203.0.113.7", None, "10.77.0.100", None, None, "echo", None),
         ("explain", "203.0.113.7", 5, "10.77.0.100", 53, "udp", "lost-fragment", 7),
@@ -387,7 +369,7 @@ def test_explain_asks_about_other_packets(farm: Served) -> None:
 
 def test_explain_fails_when_the_program_disagrees(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
     farm.backend.agrees = False
-    fails(["--socket", str(farm.path), "explain", "203.0.113.7", "--json"], 1, FILTER_DISAGREES, node="node1")
+    fails(["explain", "203.0.113.7", "--json"], 1, FILTER_DISAGREES, node="node1")
     output = capsys.readouterr()
     assert json.loads(output.out)["data"]["proof"]["agrees"] is False
 
@@ -395,18 +377,19 @@ def test_explain_fails_when_the_program_disagrees(farm: Served, capsys: pytest.C
 # -- events and counters ----------------------------------------------------------------------------------------------
 
 
-def test_events_show_the_newest_last(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_events_show_the_newest_last(ctl, farm):
     for number in range(1, 6):
         farm.append("view.started", f"view {number} started")
 
-    assert ctl(farm, "events", "--limit", "2") == 0
-    lines = capsys.readouterr().out.splitlines()
+    lines = ctl("events", "--limit", "2").out.splitlines()
     assert lines[0].split() == ["ID", "WHEN", "TYPE", "TEXT"]
     assert [line.split()[0] for line in lines[1:]] == ["4", "5"]
     assert lines[2].endswith("view.started  view 5 started")
 
-    assert ctl(farm, "events", "--after", "1", "--limit", "2", "--json") == 0
-    assert [event["id"] for event in json.loads(capsys.readouterr().out)["data"]["events"]] == [2, 3]
+    assert [
+        event["id"]
+        for event in json.loads(ctl("events", "--after", "1", "--limit", "2", "--json").out)["data"]["events"]
+    ] == [2, 3]
 
 
 def test_follow_goes_on_across_a_restart_of_farmd(tmp_path: Path) -> None:
@@ -424,9 +407,8 @@ def test_follow_goes_on_across_a_restart_of_farmd(tmp_path: Path) -> None:
     assert (event["id"], event["text"]) == (3, "three")
 
 
-def test_counters(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "counters") == 0
-    assert capsys.readouterr().out == (
+def test_counters(ctl, farm):
+    assert ctl("counters").out == (
         """\
 RULE  VERDICT  REASON      PACKETS
 -     drop     lease-over        3
@@ -464,9 +446,7 @@ class ClusterOfTwo(Client):
         ("module edit web", "Operation"),
     ],
 )
-def test_json_is_one_answer_in_the_form_of_all(
-    command: str, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_json_is_one_answer_in_the_form_of_all(ctl, command, kind, tmp_path, monkeypatch):
     monkeypatch.setattr("farmd.client.Client", ClusterOfTwo)
     monkeypatch.setenv("VISUAL", "true")
     arguments = command.split()
@@ -475,8 +455,7 @@ def test_json_is_one_answer_in_the_form_of_all(
         (tmp_path / "modules" / "web" / "module.toml").write_text('services = ["web"]\n')
         arguments += ["--config", str(tmp_path / "farm.toml")]
 
-    assert run([*arguments, "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["kind"] == kind
+    assert json.loads(ctl(*arguments, "--json").out)["kind"] == kind
 
 
 # -- files ------------------------------------------------------------------------------------------------------------
@@ -510,46 +489,43 @@ port = 80
 """
 
 
-def test_check_config(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_config(ctl, tmp_path):
     file = tmp_path / "farm.toml"
     file.write_text(_FARM_TOML)
 
-    assert run(["check-config", str(file)]) == 0
-    assert capsys.readouterr().out == f"{file}: valid. Farm web: 3 members, 1 VIP, 1 rule; this node is node1.\n"
-    assert run(["check-config", str(file), "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["data"] == {"valid": True, "problems": []}
+    assert (
+        ctl("check-config", str(file)).out
+        == f"{file}: valid. Farm web: 3 members, 1 VIP, 1 rule; this node is node1.\n"
+    )
+    assert json.loads(ctl("check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
 
 
-def test_with_json_an_error_is_the_last_line_of_stderr(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["--node", "node2", "check-config", "farm.toml", "--json"]) == 2
-    output = capsys.readouterr()
+def test_with_json_an_error_is_the_last_line_of_stderr(ctl):
+    output = ctl("--node", "node2", "check-config", "farm.toml", "--json", code=2)
     answer = json.loads(output.err.splitlines()[-1])
 
     assert (output.out, answer["kind"], answer["data"]["finding"]) == ("", "Error", COMMAND_IS_LOCAL.code)
     assert output.err.startswith("farmctl: ")
 
 
-def test_an_invalid_config_is_9_with_every_problem(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_invalid_config_is_9_with_every_problem(ctl, tmp_path):
     file = tmp_path / "farm.toml"
     file.write_text(_FARM_TOML.replace("port = 80", "prot = 80").replace("number = 2", "numbr = 2"))
 
-    assert run(["check-config", str(file)]) == 9
-    output = capsys.readouterr()
+    output = ctl("check-config", str(file), code=9)
     assert output.out == ""
     assert len(re.findall(rf"{re.escape(str(file))}:\d+:\d+: ", output.err)) >= 2
 
-    assert run(["check-config", str(file), "--json"]) == 9
-    data = json.loads(capsys.readouterr().out)["data"]
+    data = json.loads(ctl("check-config", str(file), "--json", code=9).out)["data"]
     assert data["valid"] is False
     assert all(problem["line"] > 0 for problem in data["problems"])
 
 
-def test_keygen_makes_a_private_file_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_keygen_makes_a_private_file_once(ctl, tmp_path):
     from farmd.config.farm.keyring import KeyRing
 
     file = tmp_path / "farm.key"
-    assert run(["keygen", str(file)]) == 0
-    assert "`farmctl rekey`" in capsys.readouterr().out
+    assert "`farmctl rekey`" in ctl("keygen", str(file)).out
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     text = file.read_text()
     assert KeyRing.parse(text, file).render() == text

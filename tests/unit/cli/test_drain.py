@@ -8,7 +8,6 @@ import io
 import itertools
 import json
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -36,33 +35,16 @@ from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl, serving
 
 
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
-
-
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.operations.drain._POLL_S", 0.005)
     monkeypatch.setattr("farmd.operations.progress._POLL_S", 0.005)
 
 
-def at(farm: Served, *arguments: str) -> list[str]:
-    return ["--socket", str(farm.path), *arguments]
-
-
-def ctl(farm: Served, *arguments: str) -> int:
-    return run(at(farm, *arguments))
-
-
-def test_drain_prints_the_connections_as_they_fall(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_drain_prints_the_connections_as_they_fall(ctl, farm):
     farm.backend.draining = [12, 12, 3]
 
-    code = ctl(farm, "drain", "node2", "--reason", "disk")
-
-    assert code == 0
-    lines = capsys.readouterr().out.splitlines()
+    lines = ctl("drain", "node2", "--reason", "disk").out.splitlines()
     assert lines[:-1] == [
         "node2 takes no new clients",
         "node2  DRAINING  12 connections left",
@@ -90,20 +72,20 @@ def test_drain_waits_until_another_node_serves_what_has_moved(
     monkeypatch.setattr(farm.backend, "status", moving)
 
     if arrives:
-        assert ctl(farm, "drain", "node2", "--timeout", "60") == 0
+        assert run(["drain", "node2", "--timeout", "60"]) == 0
     else:
-        fails(at(farm, "drain", "node2", "--timeout", "0.05"), 7, DRAIN_NOT_MOVED, node="node2", groups=["default"])
+        fails(["drain", "node2", "--timeout", "0.05"], 7, DRAIN_NOT_MOVED, node="node2", groups=["default"])
     said = capsys.readouterr()
     assert "waiting until another node serves" in said.err
     assert ("drained in" in said.out) == arrives
 
 
-def test_drain_in_json_is_one_object_a_line(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_drain_in_json_is_one_object_a_line(ctl, farm):
     farm.backend.draining = [2]
 
-    assert ctl(farm, "--json", "drain", "node2") == 0
+    said = ctl("--json", "drain", "node2")
 
-    first, *rest = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    first, *rest = [json.loads(line) for line in said.out.splitlines()]
     assert (first["kind"], first["data"]["accepted"]) == ("Operation", True)
     assert [(line["kind"], line["data"]["state"], line["data"]["connections"]) for line in rest] == [
         ("DrainProgress", "draining", 2),
@@ -111,30 +93,21 @@ def test_drain_in_json_is_one_object_a_line(farm: Served, capsys: pytest.Capture
     ]
 
 
-def test_no_wait_returns_at_once(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_wait_returns_at_once(ctl, farm):
     farm.backend.draining = [12] * 1000
 
-    assert ctl(farm, "drain", "node2", "--no-wait") == 0
-    assert capsys.readouterr().out == "node2 takes no new clients\n"
+    assert ctl("drain", "node2", "--no-wait").out == "node2 takes no new clients\n"
 
 
 def test_a_wait_that_is_over_is_7_and_says_that_the_drain_goes_on(farm: Served) -> None:
     farm.backend.draining = [12] * 1000
 
-    fails(
-        at(farm, "drain", "node2", "--timeout", "0.05"),
-        7,
-        DRAIN_TIMED_OUT,
-        node="node2",
-        connections=12,
-        waited="0.05s",
-    )
+    fails(["drain", "node2", "--timeout", "0.05"], 7, DRAIN_TIMED_OUT, node="node2", connections=12, waited="0.05s")
 
 
-def test_the_last_serving_node_needs_force(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "drain", "node1") == 8
-    assert "use --force" in capsys.readouterr().err
-    assert ctl(farm, "drain", "node1", "--force") == 0
+def test_the_last_serving_node_needs_force(ctl, farm):
+    assert "use --force" in ctl("drain", "node1", code=8).err
+    ctl("drain", "node1", "--force")
     assert farm.backend.asked[-1] == ("drain", "node1", True, None)
 
 
@@ -149,20 +122,19 @@ def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served) -> None:
 
     farm.backend.status = taken_back  # type: ignore[method-assign]
 
-    fails(at(farm, "drain", "node2"), 8, DRAIN_ENDED, node="node2")
+    fails(["drain", "node2"], 8, DRAIN_ENDED, node="node2")
 
 
-def test_a_node_that_is_away_stays_drained(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_node_that_is_away_stays_drained(ctl, farm):
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
 
-    assert ctl(farm, "drain", "node2") == 0
-    assert "not in the farm (failed)" in capsys.readouterr().err
+    assert "not in the farm (failed)" in ctl("drain", "node2").err
 
 
 def test_a_node_that_only_others_hear_is_not_drained(farm: Served) -> None:
     farm.backend.current["members"][1].update({"state": "unheard", "connections": 34})
 
-    fails(at(farm, "drain", "node2"), 1, DRAIN_UNHEARD, node="node2")
+    fails(["drain", "node2"], 1, DRAIN_UNHEARD, node="node2")
 
 
 def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served) -> None:
@@ -179,7 +151,7 @@ def test_a_node_that_dies_while_it_drains_is_a_failure(farm: Served) -> None:
     farm.backend.draining = [12] * 1000
     farm.backend.status = dying  # type: ignore[method-assign]
 
-    fails(at(farm, "drain", "node2"), 1, DRAIN_NODE_LOST, state="failed")
+    fails(["drain", "node2"], 1, DRAIN_NODE_LOST, state="failed")
 
 
 def test_ctrl_c_ends_the_waiting_and_says_what_goes_on(farm: Served) -> None:
@@ -227,36 +199,35 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
     monkeypatch.setattr(farm.backend, "status", status)
     monkeypatch.setattr("farmd.operations.drain._LEAVE_MORE_S", 30 if has_left else 0.1)
     if has_left:
-        assert ctl(farm, "leave", "--within", "0") == 0
+        assert run(["leave", "--within", "0"]) == 0
     else:
-        fails(at(farm, "leave", "--within", "0"), 7, LEAVE_UNCONFIRMED)
+        fails(["leave", "--within", "0"], 7, LEAVE_UNCONFIRMED)
 
 
 def test_ready_and_leave(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "ready", "node2") == 0
-    assert ctl(farm, "leave", "--no-wait", "--json") == 0
+    assert run(["ready", "node2"]) == 0
+    assert run(["leave", "--no-wait", "--json"]) == 0
     assert farm.backend.asked == [("ready", "node2"), ("leave", False, 60)]
     text = capsys.readouterr().out
     assert text.startswith("node2 takes its share again\n{")
     assert json.loads(text.partition("\n")[2])["kind"] == "Operation"
 
 
-def test_weight_sets_and_shows(farm: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    assert ctl(farm, "weight", "node2", "50", "--group", "heavy") == 0
+def test_weight_sets_and_shows(ctl, farm):
+    ctl("weight", "node2", "50", "--group", "heavy")
     assert farm.backend.asked == [("weight", "node2", 50, "heavy")]
-    capsys.readouterr()
 
-    assert ctl(farm, "weight", "node2") == 0
-    assert capsys.readouterr().out == ("GROUP    WEIGHT  NOW  BUCKETS  SHARE\ndefault     100  100     1366  33.4%\n")
-    assert ctl(farm, "weight", "node2", "--json") == 0
-    answer = json.loads(capsys.readouterr().out)
+    assert ctl("weight", "node2").out == (
+        "GROUP    WEIGHT  NOW  BUCKETS  SHARE\ndefault     100  100     1366  33.4%\n"
+    )
+    answer = json.loads(ctl("weight", "node2", "--json").out)
     assert (answer["kind"], answer["node"], answer["data"]["member"]) == ("MemberWeights", "node1", "node2")
 
 
 def test_weight_of_what_is_not_there_is_4(farm: Served) -> None:
-    fails(at(farm, "weight", "node9"), 4, NO_SUCH_FARM_MEMBER, name="node9")
-    assert ctl(farm, "weight", "node9", "5") == 4
-    fails(at(farm, "weight", "node2", "--group", "nope"), 4, GROUP_NOT_ON_NODE, name="nope")
+    fails(["weight", "node9"], 4, NO_SUCH_FARM_MEMBER, name="node9")
+    assert run(["weight", "node9", "5"]) == 4
+    fails(["weight", "node2", "--group", "nope"], 4, GROUP_NOT_ON_NODE, name="nope")
 
 
 def test_leave_waits_no_longer_when_the_node_stays_and_says_why(farm: Served, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,7 +241,7 @@ def test_leave_waits_no_longer_when_the_node_stays_and_says_why(farm: Served, mo
 
     monkeypatch.setattr(farm.backend, "status", status)
     for reason in tuple(reasons):
-        fails(at(farm, "leave"), 8, LEAVE_FAILED, cause=reason)
+        fails(["leave"], 8, LEAVE_FAILED, cause=reason)
 
 
 @pytest.mark.parametrize("before", ["up", "drained"])
@@ -314,7 +285,7 @@ def test_ready_alone_warns_of_a_copy_that_may_be_old_and_asks_at_a_terminal(
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
     monkeypatch.setattr("sys.stdin.isatty", lambda: typed is not None)
 
-    assert (ctl(farm, "ready", "node1", "--alone", *options) == 0) == goes_on
+    assert (run(["ready", "node1", "--alone", *options]) == 0) == goes_on
 
     assert farm.backend.asked == [("ready", "node1", "alone")] * goes_on
     said = " ".join(capsys.readouterr().err.split())
@@ -332,4 +303,4 @@ def test_a_command_that_no_view_carries_out_fails(command: str, farm: Served, mo
     for method in ("drain", "ready", "set_weight"):
         monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
 
-    fails(at(farm, *command.split()), 7, NOT_AGREED)
+    fails([*command.split()], 7, NOT_AGREED)

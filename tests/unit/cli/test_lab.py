@@ -82,17 +82,10 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Any, ...]]:
         (["power", "n1", "cut"], ("power", "lab", "n1", Power.CUT)),
     ],
 )
-def test_every_fault_is_a_verb(
-    calls: list[tuple[Any, ...]],
-    capsys: pytest.CaptureFixture[str],
-    arguments: list[str],
-    call: tuple[Any, ...],
-) -> None:
-    assert run(["lab", *arguments]) == 0
+def test_every_fault_is_a_verb(ctl, calls, arguments, call):
+    assert ctl("lab", *arguments).out.count("\n") == 1
     assert calls == [call]
-    assert capsys.readouterr().out.count("\n") == 1
-    assert run(["lab", *arguments, "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["data"] == {"name": call[1], "change": arguments[0]}
+    assert json.loads(ctl("lab", *arguments, "--json").out)["data"] == {"name": call[1], "change": arguments[0]}
 
 
 def test_up_makes_the_plan_that_was_asked_for(
@@ -116,9 +109,8 @@ def test_up_makes_the_plan_that_was_asked_for(
     assert run(["lab", "up", "--timing", "glacial"]) == 2
 
 
-def test_status_of_the_lab(calls: list[tuple[Any, ...]], capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["lab", "status"]) == 0
-    assert capsys.readouterr().out == (
+def test_status_of_the_lab(ctl, calls):
+    assert ctl("lab", "status").out == (
         """\
 HOST     KIND    ADDRESS      RUNS
 node1    node    10.77.0.11   daemon (stopped), nginx, eth0 down
@@ -126,8 +118,7 @@ client1  client  10.77.0.201  idle
 cut: n1.0 -> n2.0
 """
     )
-    assert run(["lab", "status", "--json"]) == 0
-    data = json.loads(capsys.readouterr().out)["data"]
+    data = json.loads(ctl("lab", "status", "--json").out)["data"]
     assert data["cuts"] == [["n1.0", "n2.0"]]
     assert data["hosts"][0]["processes"][0] == {"pid": 41, "part": "daemon", "stopped": True}
 

@@ -14,8 +14,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.base.errors import PeerError, Refused
-from farmd.cli.cluster import backup, configuration, members
-from farmd.cli.cluster import init as cluster
+from farmd.cli.cluster import backup, configuration, init, members
 from farmd.cli.session import Session
 from farmd.config.farm import reader
 from farmd.findings.catalogue.founding import (
@@ -98,13 +97,17 @@ class Cluster:
         return SimpleNamespace(data={"revision": len(self.changes)})
 
 
-@pytest.mark.parametrize("step", ["add", "use", "drop"])
-def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(
-    monkeypatch: pytest.MonkeyPatch, step: str
-) -> None:
+@pytest.fixture
+def cluster(monkeypatch):
+    """Every session asks this cluster, and every change is made there."""
     cluster = Cluster()
-    monkeypatch.setattr(Session, "client", lambda _: cluster)
+    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(operation, "commit", cluster.change)
+    return cluster
+
+
+@pytest.mark.parametrize("step", ["add", "use", "drop"])
+def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(cluster, step):
     session = Session.from_environment()
     cluster.cut_at = step
     with pytest.raises(KeyboardInterrupt):
@@ -119,66 +122,50 @@ def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(
         members.remove(session, "node3")
 
 
-def test_a_server_that_cannot_be_removed_keeps_its_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
-    monkeypatch.setattr(Session, "client", lambda _: cluster)
+def test_a_server_that_cannot_be_removed_keeps_its_clients(cluster):
     with pytest.raises(Refused, match="module db has a copy"):
         members.remove(Session.from_environment(), "node2", force=True)
 
 
-def test_a_witness_leaves_without_a_drain(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
+def test_a_witness_leaves_without_a_drain(cluster):
     cluster.members = [member(1), member(2), member(3, role="witness")]
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
-def test_a_server_cannot_prevent_its_removal_by_closing_its_port(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
+def test_a_server_cannot_prevent_its_removal_by_closing_its_port(cluster, monkeypatch):
     cluster.members = [member(1), member(2), member(3), member(4, role="witness")]
     monkeypatch.setattr(cluster, "leave", MagicMock(side_effect=PeerError("witness", "no answer", "See there")))
-    monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "witness")
     assert cluster.changes == ["witness", "add", "use", "drop"]
 
 
 @pytest.mark.parametrize("order", ["third-vote", "voters"])
-def test_a_removal_says_that_two_servers_need_a_third_vote(
-    order: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    cluster = Cluster()
+def test_a_removal_says_that_two_servers_need_a_third_vote(cluster, order, monkeypatch, capsys):
     problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": order}]
     monkeypatch.setattr(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "node3")
     assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
 
 
-def test_a_server_whose_vote_is_needed_is_not_made_to_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_whose_vote_is_needed_is_not_made_to_leave(cluster, monkeypatch):
     """One of four is off. Without a second one nobody would serve."""
-    cluster = Cluster()
     cluster.members = [member(1), member(2), member(3, "left"), member(4, "drained")]
 
     def refuse(*_: object, **_how: object) -> int:
         raise Refused("the configuration", "only 2 of 4 voters can be reached", "Bring them back")
 
     monkeypatch.setattr(cluster, "drain", lambda *_, **_how: None)
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(operation, "commit", refuse)
     with pytest.raises(Refused, match="only 2 of 4"):
         members.remove(Session.from_environment(), "node4", force=True)
     assert cluster.members[3]["state"] == "drained"
 
 
-def test_a_server_is_asked_itself_to_let_its_clients_go(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_is_asked_itself_to_let_its_clients_go(cluster, monkeypatch):
     """It alone knows which of its modules other servers would take over."""
-    cluster = Cluster()
     cluster.members = [member(1), member(2), member(3)]
     drained: list[str] = []
 
@@ -187,28 +174,20 @@ def test_a_server_is_asked_itself_to_let_its_clients_go(monkeypatch: pytest.Monk
         cluster.members[2] = member(3, "drained")
 
     monkeypatch.setattr(cluster, "drain", drain)
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
-    monkeypatch.setattr(operation, "commit", cluster.change)
     members.remove(Session.from_environment(), "node3")
     assert drained == ["node3"]
 
 
-def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    cluster = Cluster()
+def test_the_last_server_gets_new_keys_only_when_it_needs_no_vote_of_the_removed_one(cluster, monkeypatch):
     cluster.members, cluster.is_settled = [member(1), member(3, "left")], False
-    monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(operation, "commit", cluster.change)
     monkeypatch.setattr(operation, "_EVERYWHERE_S", 0)
     with raises_kind(REMOVED_VOTER_NEEDED):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3"]
 
 
-def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(cluster, monkeypatch):
     """farmd still goes by the old configuration, so its status names the removed server."""
-    cluster = Cluster()
 
     def stuck() -> Any:
         why = "it cannot be written" if cluster.asked[-1] == "node2" else ""
@@ -216,15 +195,13 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(mo
         return SimpleNamespace(data=said)
 
     monkeypatch.setattr(cluster, "configuration", stuck)
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with raises_kind(REVISION_LATE_BEHIND, cause="on node2 it cannot be written") as caught:
         members.remove(Session.from_environment(), "node3")
     assert "`farmctl remove node3` again" in caught.value.next_step
 
 
-def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
+def test_a_late_revision_names_the_node_whose_farmd_is_stopped(cluster, monkeypatch):
 
     def asked() -> Any:
         if cluster.asked[-1] != "node1":
@@ -232,19 +209,15 @@ def test_a_late_revision_names_the_node_whose_farmd_is_stopped(monkeypatch: pyte
         return SimpleNamespace(data={"revision": {"number": 1}, "is_in_force": False})
 
     monkeypatch.setattr(cluster, "configuration", asked)
-    monkeypatch.setattr(Session, "client", lambda session: cluster.client(session))
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with raises_kind(REVISION_LATE_NO_FARMD, silent=["node2"]):
         list(change.wait_in_force(Session.from_environment(), 1))
 
 
-def test_a_removal_is_not_done_while_the_removed_server_votes(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
+def test_a_removal_is_not_done_while_the_removed_server_votes(cluster, monkeypatch):
     late = {"severity": "error", "text": "the disk of node2 is full", "next_step": "Make room"}
     said = {"voter_change": late}
     monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
-    monkeypatch.setattr(Session, "client", lambda _: cluster)
-    monkeypatch.setattr(operation, "commit", cluster.change)
     monkeypatch.setattr(change, "_VOTERS_S", 0)
     with raises_kind(VOTERS_LATE, achieved="node3 is no longer a member", cause=late["text"]):
         members.remove(Session.from_environment(), "node3")
@@ -257,25 +230,25 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     status: dict[str, Any] = {"farm": "", "phase": "no farm", "problems": []}
     client = SimpleNamespace(status=lambda: SimpleNamespace(data=status))
     session: Any = SimpleNamespace(done=lambda text, **_: done.append(text), client=lambda: client)
-    monkeypatch.setattr(cluster, "start_units", lambda: status.update(farm="web", phase="serving"))
-    monkeypatch.setattr(cluster, "_web_listens", lambda _: True)
+    monkeypatch.setattr(init, "start_units", lambda: status.update(farm="web", phase="serving"))
+    monkeypatch.setattr(init, "_web_listens", lambda _: True)
     vip, other, own = map(ip_address, ("192.0.2.100", "192.0.2.12", "192.0.2.11"))
-    assert not cluster._is_member_already(session, vip)
+    assert not init._is_member_already(session, vip)
     first, second = NewMember("node1", 0, str(own)), NewMember("node2", 1, str(other))
     text = farm_text.with_member(farm_text.first("web", first, vip, ports("443"), None), second)
     (tmp_path / "farm.toml").write_text(text + '\n[node]\nname = "node1"\n')
-    assert not cluster._is_member_already(session, ip_address("192.0.2.13")), "another cluster's"
-    assert cluster._is_member_already(session, vip)
+    assert not init._is_member_already(session, ip_address("192.0.2.13")), "another cluster's"
+    assert init._is_member_already(session, vip)
     assert status["phase"] == "serving", "the first time was cut short before farmd started again"
-    assert cluster._is_member_already(session, other)
+    assert init._is_member_already(session, other)
     assert ["nothing to do" in text for text in done] == [False, True]
     with raises_kind(PORT_NOT_SERVED, port="80"):
-        cluster._is_member_already(session, vip, ports("80"))
+        init._is_member_already(session, vip, ports("80"))
     status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
     with raises_kind(SERVER_WAS_REMOVED, cause="this server is out of the cluster"):
-        cluster._is_member_already(session, vip)
+        init._is_member_already(session, vip)
     status["problems"] = []
-    assert cluster._is_member_already(session, vip, ports("443"))
+    assert init._is_member_already(session, vip, ports("443"))
 
 
 def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -287,7 +260,7 @@ def test_a_second_cluster_of_the_same_name_is_refused(tmp_path: Path, monkeypatc
     monkeypatch.setattr(interfaces, "facts", lambda _: ("eth0",))
     monkeypatch.setattr(claims, "claims", lambda vips, *_: dict.fromkeys(vips, answering))
     with raises_kind(VIP_ANSWERS, vip="192.0.2.100"):
-        cluster.init(Session.from_environment(), "192.0.2.100", ["80"])
+        init.init(Session.from_environment(), "192.0.2.100", ["80"])
     assert not list(tmp_path.iterdir())
 
 
@@ -343,8 +316,8 @@ def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pyte
     assert "--force" not in refusal.value.next_step
 
 
-def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster, mute = Cluster(), MagicMock()
+def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(cluster, monkeypatch):
+    mute = MagicMock()
     cluster.members = [member(1), member(2), member(3)]
     mute.configuration.side_effect = PeerError("server node3", "it is silent", "Wait")
     monkeypatch.setattr(Session, "client", lambda session: mute if session.node == "node3" else cluster)
@@ -370,7 +343,7 @@ def test_init_says_that_two_servers_without_a_gateway_stop_together(
 ) -> None:
     monkeypatch.setattr(founding, "gateway", lambda: router)
     monkeypatch.setattr(frames, "floods", lambda *_: True)
-    cluster._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), ports("80"))
+    init._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), ports("80"))
     assert capsys.readouterr().err.partition(", so farm.toml has no `gateway`: if one of two")[0] == why
 
 
@@ -383,15 +356,15 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(f"farmd.{name}", MagicMock())
     for name in ("doctor.examine.bare", "cli.cluster.init._stop_web", "cli.cluster.init.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
-    monkeypatch.setattr(cluster, "_is_member_already", lambda *_: False)
+    monkeypatch.setattr(init, "_is_member_already", lambda *_: False)
     for name in ("_start", "_offer_ports", "offer_here"):
-        monkeypatch.setattr(cluster, name, MagicMock())
+        monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
     monkeypatch.setattr(network, "is_behind_router", lambda _: False)
     problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock(follow=Session(Path()).follow)
     session.client().status().data = {"phase": "serving", "problems": [problem]}
-    cluster.join(session, "192.0.2.11", "token")
+    init.join(session, "192.0.2.11", "token")
     assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
 
 
@@ -412,5 +385,5 @@ def test_a_revision_that_waits_for_a_majority_says_so(
 @pytest.mark.parametrize("given", [["0"], ["65536"], ["http"], ["90-80"], ["53/sctp"], [""], ["8080", "8000-8099"]])
 def test_init_refuses_what_is_no_port(given: list[str]) -> None:
     with raises_kind(BAD_PORT) as caught:
-        cluster._parse_ports(given)
+        init._parse_ports(given)
     assert caught.value.subject == "--port"

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import json
 import shlex
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
@@ -15,11 +14,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import BadRequest
-from farmd.cli.main import run
 from farmd.cli.mirror.render import next_steps, summary
 from farmd.config.mirror.reader import FILE, load, remember, size
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.doctor import ask_farm, farm
+from farmd.doctor import ask_farm
+from farmd.doctor.farm import mirror as judge_mirror
 from farmd.findings.catalogue.health import MIRRORS_NOT_IN_SYNC, VERIFY_FOUND_DIFFERENCES
 from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
 from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
@@ -35,20 +34,8 @@ from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.registers.files import FolderStore
 from tests.unit.cli.failing import fails
-from tests.unit.fake_farmd import Served, serving
 
-
-@pytest.fixture(autouse=True)
-def farmd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        monkeypatch.setenv("FARMCTL_SOCKET", str(served.path))
-        yield served
-
-
-def _farmctl(capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str, str]:
-    code = run(list(words))
-    said = capsys.readouterr()
-    return code, said.out, said.err
+pytestmark = pytest.mark.usefixtures("farm")
 
 
 def _create(folder: Path, *more: str) -> list[str]:
@@ -58,18 +45,15 @@ def _create(folder: Path, *more: str) -> list[str]:
 
 
 @pytest.mark.parametrize("more", [(), ("--id", "ab" * 16)], ids=["first node", "second node"])
-def test_create_says_that_the_first_promotion_follows_the_start(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...]
-) -> None:
-    code, out, _ = _farmctl(capsys, *_create(tmp_path, *more))
+def test_create_says_that_the_first_promotion_follows_the_start(ctl, tmp_path, more):
+    out = ctl(*_create(tmp_path, *more)).out
     commands = [line.strip() for line in out.splitlines() if line.startswith("  farmctl ")]
-    assert (code, commands[-2:]) == (0, ["farmctl mirror start db", "farmctl promote db --accept first"])
+    assert commands[-2:] == ["farmctl mirror start db", "farmctl promote db --accept first"]
 
 
-def test_what_is_created_is_in_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_is_created_is_in_the_file(ctl, tmp_path):
     words = _create(tmp_path, "--exclude", "*.tmp", "--exclude", "/cache", "--json")
-    code, out, _ = _farmctl(capsys, *words)
-    assert code == 0
+    out = ctl(*words).out
     config = load(tmp_path / "mirrors/db")
     assert config.exclude == ("*.tmp", "/cache")
     assert not config.directories[0].own_mount
@@ -84,17 +68,15 @@ def test_what_is_created_is_in_the_file(tmp_path: Path, capsys: pytest.CaptureFi
         ("--directory", "wal={wal}", "--exclude", "wal:*.tmp", "--exclude", "/cache"),
     ],
 )
-def test_what_create_says_for_the_other_node_is_right(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...]
-) -> None:
+def test_what_create_says_for_the_other_node_is_right(ctl, tmp_path, more):
     (tmp_path / "w al").mkdir()
     words = [word.format(wal=tmp_path / "w al") for word in more]
-    _, out, _ = _farmctl(capsys, *_create(tmp_path, *words))
+    out = ctl(*_create(tmp_path, *words)).out
     program, *words = shlex.split(out.splitlines()[1])
     assert program == "farmctl"
     one = load(tmp_path / "mirrors/db")
     (tmp_path / "mirrors/db/mirror.toml").unlink()  # The other node has none yet.
-    assert _farmctl(capsys, *words)[0] == 0
+    ctl(*words)
     two = load(tmp_path / "mirrors/db")
     assert two == replace(one, node=2, listen=one.peer, peer=one.listen)
 
@@ -111,33 +93,26 @@ def test_what_create_says_for_the_other_node_is_right(
         (("--arbiter", "me"), 2, "names no store"),
     ],
 )
-def test_a_mistake_is_reported_and_changes_nothing(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], code: int, said: str
-) -> None:
-    found, _, error = _farmctl(capsys, *_create(tmp_path, *more))
-    assert (found, said in error) == (code, True), error
+def test_a_mistake_is_reported_and_changes_nothing(ctl, tmp_path, more, code, said):
+    assert said in ctl(*_create(tmp_path, *more), code=code).err
     assert not (tmp_path / "mirrors").exists()
     assert list((tmp_path / "data").iterdir()) == []
 
 
 @pytest.mark.parametrize(("prefix", "name"), [("wal=", "wal"), ("", "data")])
-def test_an_exclusion_may_name_the_only_directory(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], prefix: str, name: str
-) -> None:
+def test_an_exclusion_may_name_the_only_directory(ctl, tmp_path, prefix, name):
     words = _create(tmp_path, "--exclude", f"{name}:*.tmp", "--exclude", "other:x")
     words[words.index("--directory") + 1] = f"{prefix}{tmp_path}/data"
-    assert _farmctl(capsys, *words)[0] == 0
+    ctl(*words)
     assert load(tmp_path / "mirrors/db").exclude == ("*.tmp", "other:x")
 
 
-def test_several_directories_are_named_and_have_their_own_exclusions(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_several_directories_are_named_and_have_their_own_exclusions(ctl, tmp_path):
     for name in ("pg_wal", "archive"):
         (tmp_path / name).mkdir()
     more = ["--directory", f"wal={tmp_path}/pg_wal", "--directory", str(tmp_path / "archive")]
     more += ["--exclude", "*.tmp", "--exclude", "wal:/cache", "--exclude", "other:x"]
-    assert _farmctl(capsys, *_create(tmp_path, *more))[0] == 0
+    ctl(*_create(tmp_path, *more))
     config = load(tmp_path / "mirrors/db")
     assert [(each.name, Path(each.path).name) for each in config.directories] == [
         ("data", "data"),
@@ -149,8 +124,7 @@ def test_several_directories_are_named_and_have_their_own_exclusions(
         ("*.tmp", "/cache", "other:x"),
         ("*.tmp", "other:x"),
     ]
-    code, out, _ = _farmctl(capsys, "mirror", "status")
-    assert code == 0
+    out = ctl("mirror", "status").out
     assert "as data" in out
     assert str(tmp_path / "pg_wal") in out
     assert "wal:/cache" in out
@@ -167,51 +141,44 @@ def test_several_directories_are_named_and_have_their_own_exclusions(
         ("a b", 2, "letters, digits"),
     ],
 )
-def test_directories_that_cannot_be_together(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], second: str, code: int, said: str
-) -> None:
+def test_directories_that_cannot_be_together(ctl, tmp_path, second, code, said):
     for name in ("data/below", "other/data", "a b"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "link").symlink_to("data")
-    found, _, error = _farmctl(capsys, *_create(tmp_path, "--directory", str(tmp_path / second)))
-    assert (found, said in error) == (code, True), error
+    assert said in ctl(*_create(tmp_path, "--directory", str(tmp_path / second)), code=code).err
     assert not (tmp_path / "mirrors").exists()
 
 
-def test_a_directory_of_another_mirror_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert _farmctl(capsys, *_create(tmp_path))[0] == 0
+def test_a_directory_of_another_mirror_is_refused(ctl, tmp_path):
+    ctl(*_create(tmp_path))
     words = _create(tmp_path)
     words[words.index("db")] = "other"
     fails(words, 8, DIRECTORIES_OVERLAP, other="db")
     assert not (tmp_path / "mirrors/other").exists()
 
 
-def test_a_mirror_that_does_not_run_is_shown_and_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    _farmctl(capsys, *_create(tmp_path))
-    code, out, _ = _farmctl(capsys, "mirror", "status")
-    assert (code, "STOPPED" in out) == (0, True)
-    code, out, _ = _farmctl(capsys, "mirror", "status", "db", "--json")
-    assert (code, json.loads(out)["data"]["role"]) == (0, "stopped")
+def test_a_mirror_that_does_not_run_is_shown_and_named(ctl, tmp_path):
+    ctl(*_create(tmp_path))
+    assert "STOPPED" in ctl("mirror", "status").out
+    out = ctl("mirror", "status", "db", "--json").out
+    assert json.loads(out)["data"]["role"] == "stopped"
     fails(["mirror", "status", "--check"], 3, MIRRORS_NOT_IN_SYNC)
     for verb in ("promote", "demote", "swap", "resync", "verify", "diff", "stop"):
-        code, _, error = _farmctl(capsys, "mirror", verb, "db")
-        assert (code, "farmctl mirror start db" in error) == (6, True), verb
-        assert _farmctl(capsys, "mirror", verb, "other")[0] == 4
+        assert "farmctl mirror start db" in ctl("mirror", verb, "db", code=6).err, verb
+        ctl("mirror", verb, "other", code=4)
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
-def test_a_half_synced_copy_is_not_removed_without_force(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], has_snapshot: bool
-) -> None:
-    _farmctl(capsys, *_create(tmp_path))
+def test_a_half_synced_copy_is_not_removed_without_force(ctl, tmp_path, has_snapshot):
+    ctl(*_create(tmp_path))
     folder = tmp_path / "mirrors/db"
     (folder / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
     if has_snapshot:
         (folder / SNAPSHOT).touch()
 
-    code, _, error = _farmctl(capsys, "mirror", "remove", "db")
+    error = ctl("mirror", "remove", "db", code=8).err
 
-    assert (code, "half-synced" in error, "--accept stale" in error) == (8, True, has_snapshot), error
+    assert ("half-synced" in error, "--accept stale" in error) == (True, has_snapshot), error
     warnings = check_removal(load(folder), folder, force=True)
     assert ("half-synced" in warnings, f"{tmp_path}/.data.farmd-snapshot" in warnings) == (True, has_snapshot)
     if has_snapshot:
@@ -221,10 +188,8 @@ def test_a_half_synced_copy_is_not_removed_without_force(
         assert f"{kept}," in warnings
 
 
-def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    _farmctl(capsys, *_create(tmp_path))
+def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(ctl, tmp_path):
+    ctl(*_create(tmp_path))
     folder = tmp_path / "mirrors/db"
     (folder / BEFORE).parent.mkdir()
     whole = MirrorRecord(bytes(16), NodeId(1), Generation(1, 1), consistent=True)
@@ -246,28 +211,25 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(
     assert "the last verify found differences" in warnings(whole)
 
 
-def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    _farmctl(capsys, *_create(tmp_path))
+def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(ctl, tmp_path):
+    ctl(*_create(tmp_path))
     path = tmp_path / "mirrors/broken/mirror.toml"
     path.parent.mkdir()
     path.write_text('name = "broken"\nnode = 3\n')
-    code, out, _ = _farmctl(capsys, "mirror", "status")
-    assert (code, str(tmp_path / "data") in out, f"{path}" in out) == (0, True, True), out
+    out = ctl("mirror", "status").out
+    assert (str(tmp_path / "data") in out, f"{path}" in out) == (True, True), out
     assert ("node 0" in out, out.count("  directory ")) == (False, 1), out
-    code, _, error = _farmctl(capsys, "mirror", "start", "broken")
-    assert (code, f"{path}:" in error) == (9, True), error
+    assert f"{path}:" in ctl("mirror", "start", "broken", code=9).err
 
 
-def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], farmd: Served
-) -> None:
+def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(ctl, tmp_path, farm):
     def said() -> list[str]:
-        shown = asyncio.run(Mirrors(farmd.mirrors, PlainProcesses(), Mock()).show())
-        farmd.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
-        findings = [farm.mirror(each) for each in ask_farm.mirrors(farmd.path)]
-        return [_farmctl(capsys, "mirror", "status")[1], str(shown.problems), str(findings)]
+        shown = asyncio.run(Mirrors(farm.mirrors, PlainProcesses(), Mock()).show())
+        farm.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
+        findings = [judge_mirror(each) for each in ask_farm.mirrors(farm.path)]
+        return [ctl("mirror", "status").out, str(shown.problems), str(findings)]
 
-    _farmctl(capsys, *_create(tmp_path))
+    ctl(*_create(tmp_path))
     assert not any("not covered" in text for text in said()), "it was never started"
     folder = tmp_path / "mirrors/db"
     (folder / "record").touch()
@@ -298,8 +260,8 @@ def test_verify_advises_a_repair_only_where_it_helps(
 
 
 @pytest.mark.parametrize(("here", "there"), [("/keys/node-1", "/keys/node-2"), ("/etc/farmd/db", "/etc/farmd/db")])
-def test_the_other_node_is_told_its_own_keys(tmp_path: Path, here: str, there: str) -> None:
-    assert run(_create(tmp_path)) == 0
+def test_the_other_node_is_told_its_own_keys(ctl, tmp_path, here, there):
+    ctl(*_create(tmp_path))
     config = replace(load(tmp_path / "mirrors/db"), keys=here)
     assert f"--keys {there} " in next_steps(config, is_first=True)
 
@@ -345,14 +307,11 @@ def test_sizes(text: str, wanted: int) -> None:
 
 
 @pytest.mark.parametrize(("verb", "is_offered"), [("swap", True), ("start", False)])
-def test_help_offers_node_only_where_it_works(capsys: pytest.CaptureFixture[str], verb: str, is_offered: bool) -> None:
-    run(["mirror", verb, "--help"])
-    assert ("--node" in capsys.readouterr().out) == is_offered
+def test_help_offers_node_only_where_it_works(ctl, verb, is_offered):
+    assert ("--node" in ctl("mirror", verb, "--help").out) == is_offered
 
 
-def test_create_refuses_a_store_that_ignores_conditions(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_create_refuses_a_store_that_ignores_conditions(ctl, tmp_path, monkeypatch):
     words = _create(tmp_path, "--arbiter", "https://store.example/votes")
     monkeypatch.setattr("farmd.daemon.runtime.store_check.DEFAULT_CONFIG", tmp_path / "farm.toml")
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
@@ -360,21 +319,17 @@ def test_create_refuses_a_store_that_ignores_conditions(
     assert not (tmp_path / "mirrors/db").exists()
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))
-    assert _farmctl(capsys, *words)[0] == 0
+    ctl(*words)
 
 
-def test_create_on_the_second_node_names_what_its_start_may_replace(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    _, out, _ = _farmctl(capsys, *_create(tmp_path, "--id", "ab" * 16))
+def test_create_on_the_second_node_names_what_its_start_may_replace(ctl, tmp_path):
+    out = ctl(*_create(tmp_path, "--id", "ab" * 16)).out
     assert out.index(f"{tmp_path / 'data'} now is then set aside") < out.index("farmctl mirror start")
 
 
 @pytest.mark.parametrize("words", [("status",), ("status", "db"), ("swap", "db")])
-def test_status_and_swap_warn_of_data_outside_of_the_mirror(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
-) -> None:
-    _farmctl(capsys, *_create(tmp_path))
+def test_status_and_swap_warn_of_data_outside_of_the_mirror(ctl, tmp_path, monkeypatch, words):
+    ctl(*_create(tmp_path))
     found = AsyncMock(side_effect=lambda status, _: {**status, "outside": ["/srv/wal"]})
     monkeypatch.setattr("farmd.daemon.mirrors.symlinks.OutsideData.added_to", found)
-    assert "mirror db has a link to /srv/wal" in _farmctl(capsys, "mirror", *words)[2]
+    assert "mirror db has a link to /srv/wal" in ctl("mirror", *words).err

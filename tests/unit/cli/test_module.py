@@ -11,7 +11,6 @@ import pytest
 
 from farmd.base.errors import PeerError
 from farmd.cli.errors import ExitCode
-from farmd.cli.main import run
 from farmd.cli.module.commands import output, pause, show, start, swap
 from farmd.cli.session import Session
 from farmd.client import Answer
@@ -124,19 +123,15 @@ def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(mon
         swap(SESSION, "db")
 
 
-def test_a_drill_has_one_command(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["drill", "--help"]) == 0
-    assert "rehearse a failover" in capsys.readouterr().out
-    assert run(["module", "drill", "--help"]) == ExitCode.USAGE
+def test_a_drill_has_one_command(ctl):
+    assert "rehearse a failover" in ctl("drill", "--help").out
+    ctl("module", "drill", "--help", code=ExitCode.USAGE)
 
 
-def test_an_interrupted_drill_says_that_it_goes_on(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_an_interrupted_drill_says_that_it_goes_on(ctl, monkeypatch):
     client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
     monkeypatch.setattr(Session, "client", lambda _: client)
-    assert run(["drill", "db", "--yes"]) == ExitCode.INTERRUPTED
-    assert "the drill goes on; `farmctl module events db`" in capsys.readouterr().err
+    assert "the drill goes on; `farmctl module events db`" in ctl("drill", "db", "--yes", code=ExitCode.INTERRUPTED).err
 
 
 def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:

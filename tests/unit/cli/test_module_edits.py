@@ -62,13 +62,14 @@ def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
 DATABASE: Any = {"name": "db", "mode": "mirror", "services": ["postgresql@15-main"]}
 
 
-def server_with(name: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> MagicMock:
-    """A session on a cluster's server that has this module. Its `change` stands for farmd, which removes it."""
-    (home / AUTHORITY).touch()
-    (home / "modules" / name).mkdir(parents=True)
-    server = MagicMock(follow=Session(home).follow)
+@pytest.fixture
+def server(tmp_path, monkeypatch):
+    """A session on a cluster's server that has the module db. Its `change` stands for farmd, which removes it."""
+    (tmp_path / AUTHORITY).touch()
+    (tmp_path / "modules/db").mkdir(parents=True)
+    server = MagicMock(follow=Session(tmp_path).follow)
     server.client().module().data = DATABASE | {"state": "STOP"}
-    server.change.side_effect = lambda *_, module, **__: store.remove(home / "farm.toml", module)
+    server.change.side_effect = lambda *_, module, **__: store.remove(tmp_path / "farm.toml", module)
 
     def commit(*arguments: object, **wanted: object) -> Any:
         yield from ()
@@ -112,14 +113,9 @@ def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[st
     ("has_terminal", "yes", "goes_on"), [(True, False, False), (True, True, True), (False, False, True)]
 )
 def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    tmp_path: Path,
-    has_terminal: bool,
-    yes: bool,
-    goes_on: bool,
-) -> None:
-    server = server_with("web", tmp_path, monkeypatch)
+    server, monkeypatch, capsys, tmp_path, has_terminal, yes, goes_on
+):
+    (tmp_path / "modules/web").mkdir()
     server.client().module().data = {"name": "web", "mode": "farm", "services": ["nginx"], "state": "STOP"}
     monkeypatch.setattr("sys.stdin.isatty", lambda: has_terminal)
     monkeypatch.setattr("typer.confirm", lambda *_, **__: False)
@@ -164,10 +160,7 @@ def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_a
 
 
 @pytest.mark.parametrize("services", [[], ["db"]])
-def test_the_server_with_the_data_is_named_before_the_mirror_ends(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], services: list[str]
-) -> None:
-    server = server_with("db", tmp_path, monkeypatch)
+def test_the_server_with_the_data_is_named_before_the_mirror_ends(server, tmp_path, capsys, services):
     server.client().module().node = "node1"
     server.client().module().data |= {"peer": "node2", "services": services}
     server.client().mirrors().data = {"mirrors": [copy("primary", None) | {"name": "db"}]}
@@ -181,10 +174,7 @@ FULL = FarmError("node3", "No space left on device", "Make room")
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_a_failed_removal_keeps_the_files_and_says_what_it_has_stopped(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str], is_late: bool
-) -> None:
-    server = server_with("db", tmp_path, monkeypatch)
+def test_a_failed_removal_keeps_the_files_and_says_what_it_has_stopped(server, tmp_path, capsys, is_late):
     (server.change if is_late else server.patient.compare_configuration).side_effect = FULL
     with pytest.raises(FarmError, match="No space"):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
@@ -193,8 +183,8 @@ def test_a_failed_removal_keeps_the_files_and_says_what_it_has_stopped(
     assert ("start it: farmctl module start db --node all" in capsys.readouterr().err) == is_late
 
 
-def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    server, config = server_with("db", tmp_path, monkeypatch), tmp_path / "farm.toml"
+def test_a_full_disk_on_another_server_leaves_no_new_module(server, tmp_path):
+    config = tmp_path / "farm.toml"
     server.change.side_effect = FULL
 
     def add() -> None:
@@ -214,15 +204,7 @@ def test_a_full_disk_on_another_server_leaves_no_new_module(monkeypatch: pytest.
         ("secondary", None, ""),
     ],
 )
-def test_a_removal_judges_the_copies_after_the_stop(
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    tmp_path: Path,
-    was: str,
-    newer: str | None,
-    where: str,
-) -> None:
-    server = server_with("db", tmp_path, monkeypatch)
+def test_a_removal_judges_the_copies_after_the_stop(server, monkeypatch, capsys, tmp_path, was, newer, where):
     server.client().module().node = "this server"
     copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
     monkeypatch.setattr("farmd.operations.module_remove._my_copy", lambda client, _: copies[client.order_module.called])

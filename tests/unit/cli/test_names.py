@@ -21,21 +21,13 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.member_commands import NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
 from tests.unit.cli.failing import fails
-from tests.unit.fake_farmd import serving
-
-
-@pytest.fixture
-def ctl(tmp_path):
-    with serving(tmp_path) as served:
-        yield lambda line: run(["--socket", str(served.path), *line.split()])
 
 
 @pytest.mark.parametrize(("node", "code"), [("node2", 0), ("nobody", ExitCode.NOT_FOUND)])
-def test_an_old_name_answers_as_the_new_one(ctl, capsys, node, code):
+def test_an_old_name_answers_as_the_new_one(ctl, farm, node, code):
     answers = []
     for name in ("ready", "undrain"):
-        assert ctl(f"{name} {node} --json") == code
-        out, err = capsys.readouterr()
+        out, err = ctl(name, node, "--json", code=code)
         answers.append(json.loads(out or err.splitlines()[-1])["data"])
     assert answers[0] == answers[1]
 
@@ -67,17 +59,15 @@ def test_wait_takes_seconds_or_none(line, taken):
 
 
 @pytest.mark.parametrize("wait", ["--wait 0.01", "--wait --wait-duration 0.01", "--wait-duration 0 --wait"])
-def test_status_waits_as_long_as_it_is_told(tmp_path, wait):
-    with serving(tmp_path) as served:
-        served.backend.problem("a disk is full")
-        assert run(["--socket", str(served.path), "status", *wait.split()]) == ExitCode.UNHEALTHY
+def test_status_waits_as_long_as_it_is_told(farm, wait):
+    farm.backend.problem("a disk is full")
+    assert run(["status", *wait.split()]) == ExitCode.UNHEALTHY
 
 
 @pytest.mark.parametrize(("wait", "code"), [("--wait 0.01", 7), ("--timeout 0", 7), ("--wait 0", 0), ("--no-wait", 0)])
-def test_a_drain_waits_as_long_as_it_is_told(tmp_path, wait, code):
-    with serving(tmp_path) as served:
-        served.backend.draining = [12] * 1000
-        assert run(["--socket", str(served.path), "drain", "node2", *wait.split()]) == code
+def test_a_drain_waits_as_long_as_it_is_told(farm, wait, code):
+    farm.backend.draining = [12] * 1000
+    assert run(["drain", "node2", *wait.split()]) == code
 
 
 @pytest.fixture
@@ -144,6 +134,8 @@ def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):
     assert capfd.readouterr().out == "--no-pager --lines=200 --unit=farmd* --unit=farm-* --follow\n"
 
 
-def test_version_needs_no_farmd(tmp_path, capsys):
-    assert run(["--socket", str(tmp_path / "none"), "version", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["data"] == {"farmctl": __version__, "farmd": None}
+def test_version_needs_no_farmd(ctl, tmp_path):
+    assert json.loads(ctl("--socket", str(tmp_path / "none"), "version", "--json").out)["data"] == {
+        "farmctl": __version__,
+        "farmd": None,
+    }

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 from typing import cast
 from unittest.mock import MagicMock
@@ -29,12 +28,6 @@ from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member, running_farmctl, serving
 
 NOW = "2026-08-01T12:03:12.400Z"
-
-
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
 
 
 def shown(status: FarmStatus, style: Style | None = None) -> str:
@@ -292,7 +285,7 @@ def test_check_gives_the_step_that_belongs_to_its_reason(farm: Served, other: st
     farm.backend.problem(own)
 
     fails(
-        ["--socket", str(farm.path), "status", "--check"],
+        ["status", "--check"],
         3,
         CLUSTER_UNHEALTHY,
         cause="node3 is failed",
@@ -313,7 +306,7 @@ def test_wait_ends_when_the_last_node_is_there(
     monkeypatch.setattr(farm.backend, "status", status)
     monkeypatch.setattr("farmd.cli.report.status._POLL_S", 0.001)
 
-    code = run(["--socket", str(farm.path), "status", "--wait", "--wait-duration", "30"])
+    code = run(["status", "--wait", "--wait-duration", "30"])
 
     output = capsys.readouterr()
     assert code == 0
@@ -326,7 +319,7 @@ def test_wait_does_not_end_while_a_standby_is_half_copied(farm: Served) -> None:
     mirror = MirrorData(name="db", role="primary", in_sync=False, directory="/db", why="", wanted=True, serving=True)
     witness = farm_status() | {"pairs": {"db": ["node2", "node3"]}}
     farm.backend.current["mirrors"] = [mirror]
-    wait = ["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0"]
+    wait = ["status", "--wait", "--wait-duration", "0"]
 
     assert (run(wait), unhealthy(witness, {"node2": farm.backend.current})) == (3, ["mirror db is not in sync"])
     mirror["in_sync"] = True
@@ -337,7 +330,7 @@ def test_wait_gives_up_with_3(farm: Served) -> None:
     farm.backend.current["lease"]["valid"] = False
 
     fails(
-        ["--socket", str(farm.path), "status", "--wait", "--wait-duration", "0.05"],
+        ["status", "--wait", "--wait-duration", "0.05"],
         3,
         CLUSTER_UNHEALTHY,
         waited="0.05s",
@@ -360,7 +353,7 @@ def test_wait_for_a_farmd_that_never_comes_is_6(tmp_path: Path) -> None:
 
 def test_wait_does_not_hide_other_errors(farm: Served) -> None:
     farm.backend.fault = KernelError("a", "b", "c")
-    assert run(["--socket", str(farm.path), "status", "--wait"]) == 1
+    assert run(["status", "--wait"]) == 1
 
 
 def test_watch_streams_json_lines_until_interrupted(farm: Served) -> None:
@@ -422,4 +415,4 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
 
 def test_a_server_that_has_left_cannot_ask_all_nodes_and_says_so(farm: Served) -> None:
     farm.backend.current["members"] = []
-    fails(["--socket", str(farm.path), "--node", "all", "status"], 8, NO_NODES_TO_ASK)
+    fails(["--node", "all", "status"], 8, NO_NODES_TO_ASK)

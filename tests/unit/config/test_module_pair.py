@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -125,19 +124,17 @@ def test_two_servers_without_a_third_leave_it_to_a_person() -> None:
     assert mirror.arbiter == "operator"
 
 
-def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
+async def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
     config = farm(PAIR)
     two = replace(config, members=config.members[:2], third_vote=f"file:{tmp_path}")
     mirror = mirror_of(two, config.modules[0], KEYS)
     assert mirror is not None
 
-    async def ask() -> bool:
-        arbiter = arbiters.make(check(mirror), tmp_path, None)
-        before = (await arbiter.read()).generation
-        answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), requested=True)
-        return answer.granted and (await arbiter.read()).generation == Generation(1, 7)
-
-    assert asyncio.run(ask())
+    arbiter = arbiters.make(check(mirror), tmp_path, None)
+    before = (await arbiter.read()).generation
+    answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), requested=True)
+    assert answer.granted
+    assert (await arbiter.read()).generation == Generation(1, 7)
     store = mirror_of(replace(two, third_vote="https://store.example/votes"), config.modules[0], KEYS)
     assert store is not None
     assert check(store).arbiter == "https://store.example/votes"

@@ -177,6 +177,12 @@ class Site:
                 del self.cookies[name]
         return status, got.get("location", "") or body.decode()
 
+    async def page(self, target: str) -> str:
+        """The page at `target`, which must be there."""
+        status, page = await self.browse("GET", target)
+        assert status == 200, page
+        return page
+
     async def sign_in(self, name: str) -> None:
         status, _ = await self.browse("POST", "/login", name=name, password=PASSWORD)
         assert status == 303

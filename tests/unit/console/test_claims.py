@@ -33,9 +33,7 @@ def read(site: Stage) -> Read:
 
     async def story(path: str) -> str:
         await site.sign_in("admin")
-        status, page = await site.browse("GET", path)
-        assert status == 200
-        return page
+        return await site.page(path)
 
     return lambda path: asyncio.run(story(path))
 

@@ -109,10 +109,10 @@ def test_a_name_keeps_its_case(text):
     assert (seen.sentence(text), seen.sentence("the disk is full")) == (text, "The disk is full")
 
 
-def test_the_manual_needs_no_sign_in_and_serves_nothing_else(tmp_path):
+async def test_the_manual_needs_no_sign_in_and_serves_nothing_else(tmp_path):
     site = Stage(tmp_path, "calm")
     code = next(code for code, kinds in kinds_by_code().items() if kinds[0].runbook == "node-lost")
-    got = {name: asyncio.run(site.browse("GET", f"/manual/{name}")) for name in ("node-lost", code, "..", "x.md")}
+    got = {name: await site.browse("GET", f"/manual/{name}") for name in ("node-lost", code, "..", "x.md")}
     assert [status for status, _ in got.values()][-2:] == [404, 404]
     assert got[code] == got["node-lost"]
     assert manual_page("node-lost").title in words(got[code][1])

@@ -10,7 +10,7 @@ import os
 import re
 import time
 from base64 import b64decode
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
@@ -48,10 +48,6 @@ def site(tmp_path: Path) -> Site:
     return Site(tmp_path)
 
 
-def run(story: Callable[[], Any]) -> None:
-    asyncio.run(story())
-
-
 def module(state: str, readiness: str, *, mode: str = "farm", trouble: str = "", waits_for: str = "") -> ModuleData:
     return ModuleData(
         name="shop",
@@ -71,144 +67,118 @@ def module(state: str, readiness: str, *, mode: str = "farm", trouble: str = "",
     )
 
 
-def test_a_stranger_gets_the_login_and_nothing_else(site: Site) -> None:
-    async def story() -> None:
-        assert await site.browse("GET", "/") == (303, "/login")
-        assert await site.browse("GET", "/nodes/node1") == (303, "/login?to=/nodes/node1")
-        status, page = await site.browse("POST", "/login", name="admin", password="wrong")
-        assert (status, "Name or password is wrong" in words(page)) == (403, True)
-        assert (await site.browse("GET", "/live?at=/"))[1].startswith("event: ended")
-        assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 403
-        assert await site.browse("POST", "/login?to=//evil.example", name="admin", password=PASSWORD) == (303, "/")
-        assert (await site.browse("GET", "/"))[0] == 200
-        await site.browse("POST", "/logout")
-        assert await site.browse("GET", "/") == (303, "/login")
-
-    run(story)
+async def test_a_stranger_gets_the_login_and_nothing_else(site: Site) -> None:
+    assert await site.browse("GET", "/") == (303, "/login")
+    assert await site.browse("GET", "/nodes/node1") == (303, "/login?to=/nodes/node1")
+    status, page = await site.browse("POST", "/login", name="admin", password="wrong")
+    assert (status, "Name or password is wrong" in words(page)) == (403, True)
+    assert (await site.page("/live?at=/")).startswith("event: ended")
+    assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 403
+    assert await site.browse("POST", "/login?to=//evil.example", name="admin", password=PASSWORD) == (303, "/")
+    assert (await site.browse("GET", "/"))[0] == 200
+    await site.browse("POST", "/logout")
+    assert await site.browse("GET", "/") == (303, "/login")
     assert site.farm.asked == []
 
 
-def test_without_farmd_the_console_says_so(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_farmd_the_console_says_so(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def away(*_: object) -> HttpAnswer:
         raise DaemonUnreachable("farmd", "it does not run", "See `systemctl status farmd`")
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        monkeypatch.setattr(site, "ask", away)
-        status, page = await site.browse("GET", "/")
-        assert (status, "It does not run" in words(page)) == (503, True)
-        status, stream = await site.browse("GET", "/live?at=/")
-        assert (status, "event: trouble" in stream) == (200, True)
-        assert (await site.browse("POST", "/users", name="x"))[0] == 503
-
-    run(story)
+    await site.sign_in("admin")
+    monkeypatch.setattr(site, "ask", away)
+    status, page = await site.browse("GET", "/")
+    assert (status, "It does not run" in words(page)) == (503, True)
+    status, stream = await site.browse("GET", "/live?at=/")
+    assert (status, "event: trouble" in stream) == (200, True)
+    assert (await site.browse("POST", "/users", name="x"))[0] == 503
 
 
-def test_another_site_signs_nobody_in(site: Site) -> None:
-    async def story() -> None:
-        form = {"name": "admin", "password": PASSWORD}
-        assert (await site.browse("POST", "/login", headers={"sec-fetch-site": "cross-site"}, **form))[0] == 200
-        assert await site.browse("GET", "/") == (303, "/login")
-
-    run(story)
+async def test_another_site_signs_nobody_in(site: Site) -> None:
+    form = {"name": "admin", "password": PASSWORD}
+    assert (await site.browse("POST", "/login", headers={"sec-fetch-site": "cross-site"}, **form))[0] == 200
+    assert await site.browse("GET", "/") == (303, "/login")
 
 
-def test_an_open_page_ends_when_its_reader_has_another_role(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_open_page_ends_when_its_reader_has_another_role(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.console.site._SESSION_S", -1.0)
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        assert (await site.browse("GET", "/live?at=/"))[1].startswith("data:")
-        asked, ask = 0, site.ask
+    await site.sign_in("admin")
+    assert (await site.page("/live?at=/")).startswith("data:")
+    asked, ask = 0, site.ask
 
-        async def demoted(method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-            nonlocal asked
-            answer = await ask(method, target, headers, body)
-            asked += target == "/v1/session"
-            changed = answer.body.replace(b'"role":"admin"', b'"role":"monitor"') if asked > 1 else answer.body
-            return HttpAnswer(answer.status, changed)
+    async def demoted(method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
+        nonlocal asked
+        answer = await ask(method, target, headers, body)
+        asked += target == "/v1/session"
+        changed = answer.body.replace(b'"role":"admin"', b'"role":"monitor"') if asked > 1 else answer.body
+        return HttpAnswer(answer.status, changed)
 
-        monkeypatch.setattr(site, "ask", demoted)
-        assert (await site.browse("GET", "/live?at=/"))[1].startswith("event: ended")
-
-    run(story)
+    monkeypatch.setattr(site, "ask", demoted)
+    assert (await site.page("/live?at=/")).startswith("event: ended")
 
 
-def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: 100.0)
     monkeypatch.setattr("farmd.console.visit.time", clock)
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        calm = words((await site.browse("GET", "/"))[1])
-        assert "Everything is running" in calm
-        assert "Nothing to do" in calm
-        assert "web 10.77.0.100, port 80 33 % of clients 33 % of clients 33 % of clients" in calm
+    await site.sign_in("monitor")
+    calm = words(await site.page("/"))
+    assert "Everything is running" in calm
+    assert "Nothing to do" in calm
+    assert "web 10.77.0.100, port 80 33 % of clients 33 % of clients 33 % of clients" in calm
 
-        site.farm.current["members"][1]["state"] = "failed"
-        assert "Nothing to do" in words((await site.browse("GET", "/"))[1]), "one poll serves everybody for a moment"
-        clock.monotonic = lambda: 100.5
-        lost = words((await site.browse("GET", "/"))[1])
-        assert "Everything is still running" in lost
-        assert "Switch node2 on" in lost
-        assert "Silent" in lost
-
-    run(story)
+    site.farm.current["members"][1]["state"] = "failed"
+    assert "Nothing to do" in words(await site.page("/")), "one poll serves everybody for a moment"
+    clock.monotonic = lambda: 100.5
+    lost = words(await site.page("/"))
+    assert "Everything is still running" in lost
+    assert "Switch node2 on" in lost
+    assert "Silent" in lost
 
 
-def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
+async def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> None:
     problem = ProblemData(severity="warning", text="nobody decides", next_step="Choose a store", order="third-vote")
     site.farm.current["problems"] = [problem]
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        assert "/order/" not in (await site.browse("GET", "/nodes/node2"))[1]
-        assert (await site.browse("GET", "/order/drain?node=node2"))[0] == 403
-        assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 409
-        await site.sign_in("control")
-        assert "/order/drain" in (await site.browse("GET", "/nodes/node2"))[1]
-        assert "/add/server" not in (await site.browse("GET", "/"))[1]
-        assert (await site.browse("GET", "/users"))[0] == 403
-        assert (await site.browse("GET", "/order/third-vote"))[0] == 403
-        assert "/order/third-vote" not in (await site.browse("GET", "/"))[1]
-        await site.sign_in("admin")
-        assert "/order/third-vote" in (await site.browse("GET", "/"))[1]
-
-    run(story)
+    await site.sign_in("monitor")
+    assert "/order/" not in await site.page("/nodes/node2")
+    assert (await site.browse("GET", "/order/drain?node=node2"))[0] == 403
+    assert (await site.browse("POST", "/order/drain?node=node2"))[0] == 409
+    await site.sign_in("control")
+    assert "/order/drain" in await site.page("/nodes/node2")
+    assert "/add/server" not in await site.page("/")
+    assert (await site.browse("GET", "/users"))[0] == 403
+    assert (await site.browse("GET", "/order/third-vote"))[0] == 403
+    assert "/order/third-vote" not in await site.page("/")
+    await site.sign_in("admin")
+    assert "/order/third-vote" in await site.page("/")
     assert site.farm.asked == []
 
 
-def test_a_command_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_command_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def lacking(*_: object) -> None:
         raise FarmError("GET", "there is no such path", "Use a path below /v1/")
 
-    async def story() -> None:
-        await site.sign_in("control")
-        status, page = await site.browse("GET", "/order/drain?node=node2")
-        assert (status, "Drain node2?" in words(page), "50 %" in words(page)) == (200, True, False)
-
     monkeypatch.setattr(site.farm, "predict", lacking)
-    run(story)
+    await site.sign_in("control")
+    status, page = await site.browse("GET", "/order/drain?node=node2")
+    assert (status, "Drain node2?" in words(page), "50 %" in words(page)) == (200, True, False)
 
 
-def test_a_command_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("control")
-        question = words((await site.browse("GET", "/order/drain?node=node2"))[1])
-        assert "Drain node2?" in question
-        assert "Then 50 % Drains 50 %" in question
-        assert (await site.browse("POST", "/order/drain?node=node2", headers={"sec-fetch-site": "cross-site"}))[
-            0
-        ] == 403
-        assert (await site.browse("POST", "/order/drain?node=node2", headers={"origin": "https://evil"}))[0] == 403
-        assert site.farm.asked == []
+async def test_a_command_says_its_price_and_another_sites_page_cannot_give_it(site: Site) -> None:
+    await site.sign_in("control")
+    question = words(await site.page("/order/drain?node=node2"))
+    assert "Drain node2?" in question
+    assert "Then 50 % Drains 50 %" in question
+    assert (await site.browse("POST", "/order/drain?node=node2", headers={"sec-fetch-site": "cross-site"}))[0] == 403
+    assert (await site.browse("POST", "/order/drain?node=node2", headers={"origin": "https://evil"}))[0] == 403
+    assert site.farm.asked == []
 
-        assert await site.browse("POST", "/order/drain?node=node2") == (303, "/nodes/node2")
-        status, refused = await site.browse("POST", "/order/drain?node=node1")
-        assert (status, "no other node would serve" in refused) == (409, True)
-        assert (await site.browse("POST", "/order/drain?node=node1", force="1"))[0] == 303
-
-    run(story)
+    assert await site.browse("POST", "/order/drain?node=node2") == (303, "/nodes/node2")
+    status, refused = await site.browse("POST", "/order/drain?node=node1")
+    assert (status, "no other node would serve" in refused) == (409, True)
+    assert (await site.browse("POST", "/order/drain?node=node1", force="1"))[0] == 303
     assert [(asked[0], asked[1], asked[2]) for asked in site.farm.asked] == [
         ("drain", "node2", False),
         ("drain", "node1", False),
@@ -227,7 +197,7 @@ def test_a_command_says_its_price_and_another_sites_page_cannot_give_it(site: Si
         (module("SECOND", "Ready", mode="mirror"), "Ready has every write"),
     ],
 )
-def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, said: str) -> None:
+async def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, said: str) -> None:
     site.farm.current["modules"] = [state]
     site.farm.current["members"] = site.farm.current["members"][:1]
     if state["mode"] == "mirror":
@@ -235,84 +205,68 @@ def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, said: str
         copy = MirrorData(name="shop", role=role, in_sync=True, directory="/srv", why="", wanted=True, serving=True)
         site.farm.current["mirrors"] = [copy]
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        assert f"shop {said}" in words((await site.browse("GET", "/"))[1])
-        assert (await site.browse("GET", "/modules/shop"))[0] == 200
-
-    run(story)
+    await site.sign_in("monitor")
+    assert f"shop {said}" in words(await site.page("/"))
+    assert (await site.browse("GET", "/modules/shop"))[0] == 200
 
 
-def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) -> None:
+async def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) -> None:
     mirror = MirrorData(
         name="db", role="primary", in_sync=False, directory="/srv/db", why="node2 is away", wanted=True, serving=True
     )
     site.farm.current["mirrors"] = [mirror]
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        page = words((await site.browse("GET", "/"))[1])
-        assert "A replica is missing db is on node1 only: node2 is away." in page
-        assert (await site.browse("GET", "/mirrors/db"))[0] == 200
-
-    run(story)
+    await site.sign_in("monitor")
+    page = words(await site.page("/"))
+    assert "A replica is missing db is on node1 only: node2 is away." in page
+    assert (await site.browse("GET", "/mirrors/db"))[0] == 200
 
 
 @pytest.mark.parametrize(("role", "order"), [("primary", "swap"), ("waiting", "prim")])
-def test_a_mirror_without_a_module_has_its_commands_on_phones_too(site: Site, role: str, order: str) -> None:
+async def test_a_mirror_without_a_module_has_its_commands_on_phones_too(site: Site, role: str, order: str) -> None:
     mirror = MirrorData(
         name="db", role=role, in_sync=role == "primary", directory="/srv/db", why="", wanted=True, serving=True
     )
     site.farm.current["mirrors"] = [mirror]
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        page = (await site.browse("GET", "/mirrors/db"))[1]
-        # Phones show nothing of the class `opt`, and have a menu instead, but only for modules.
-        assert f'class="button plain small" href="/order/{order}?mirrors=db' in page
-        assert (await site.browse("GET", f"/order/{order}?mirrors=db&node=node1"))[0] == 200
-
-    run(story)
+    await site.sign_in("admin")
+    page = await site.page("/mirrors/db")
+    # Phones show nothing of the class `opt`, and have a menu instead, but only for modules.
+    assert f'class="button plain small" href="/order/{order}?mirrors=db' in page
+    assert (await site.browse("GET", f"/order/{order}?mirrors=db&node=node1"))[0] == 200
 
 
-def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("admin")
-        assert "# ours" in (await site.browse("GET", "/configuration"))[1]
-        status, page = await site.browse("POST", "/configuration", do="check", text="# ours\r\nprot = 1")
-        assert (status, 'Line 2, column 1 : prot = 1 "prot" is unknown' in unescape(words(page))) == (409, True)
-        status, page = await site.browse("POST", "/configuration", do="check", text="# yours\r\n")
-        assert (status, "+ # yours" in words(page)) == (200, True)
-        assert site.commands == []
-        assert await site.browse("POST", "/configuration", do="try", text="# yours\r\n") == (303, "/configuration")
-        assert await site.browse("POST", "/configuration", do="confirm") == (303, "/configuration")
+async def test_a_changed_configuration_is_checked_then_tried_then_kept(site: Site) -> None:
+    await site.sign_in("admin")
+    assert "# ours" in await site.page("/configuration")
+    status, page = await site.browse("POST", "/configuration", do="check", text="# ours\r\nprot = 1")
+    assert (status, 'Line 2, column 1 : prot = 1 "prot" is unknown' in unescape(words(page))) == (409, True)
+    status, page = await site.browse("POST", "/configuration", do="check", text="# yours\r\n")
+    assert (status, "+ # yours" in words(page)) == (200, True)
+    assert site.commands == []
+    assert await site.browse("POST", "/configuration", do="try", text="# yours\r\n") == (303, "/configuration")
+    assert await site.browse("POST", "/configuration", do="confirm") == (303, "/configuration")
 
-        assert "nginx" in (await site.browse("GET", "/configuration?module=shop"))[1]
-        assert (await site.browse("GET", "/configuration?module=other"))[0] == 404
-        for what, status in (("check", 200), ("try", 303)):
-            assert (await site.browse("POST", "/configuration?module=shop", do=what, text="# mine"))[0] == status
-
-    run(story)
+    assert "nginx" in await site.page("/configuration?module=shop")
+    assert (await site.browse("GET", "/configuration?module=other"))[0] == 404
+    for what, status in (("check", 200), ("try", 303)):
+        assert (await site.browse("POST", "/configuration?module=shop", do=what, text="# mine"))[0] == status
     module = {"module": "shop", "module_toml": "# mine", "confirm_s": 120}
     assert site.commands == [{"farm_toml": "# yours\n", "confirm_s": 120}, {"confirm": True}, module]
 
 
-def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_types_for_an_hour_stays_signed_in(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = time.time()
     monkeypatch.setattr("farmd.access.authenticator.time", SimpleNamespace(time=lambda: now_s))
 
-    async def story() -> None:
-        nonlocal now_s
-        await site.sign_in("admin")
-        for _ in range(3):
-            now_s += 1200
-            assert (await site.browse("POST", "/configuration", do="check", text="# yours"))[0] == 200
-        assert (await site.browse("POST", "/configuration", do="try", text="# yours"))[0] == 303
-
-    run(story)
+    await site.sign_in("admin")
+    for _ in range(3):
+        now_s += 1200
+        assert (await site.browse("POST", "/configuration", do="check", text="# yours"))[0] == 200
+    assert (await site.browse("POST", "/configuration", do="try", text="# yours"))[0] == 303
 
 
-def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Path) -> None:
+async def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Path) -> None:
     is_asked = asyncio.Event()
 
     async def silent(_: Request) -> dict[str, Any]:
@@ -320,51 +274,42 @@ def test_a_page_that_waits_for_a_dead_server_holds_up_no_other_page(tmp_path: Pa
         await asyncio.sleep(3600)
         return {}
 
-    async def story() -> None:
-        site = Site(tmp_path, [ApiRoute("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
-        await site.sign_in("monitor")
-        waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/errands/checkup"))
-        await is_asked.wait()
-        async with asyncio.timeout(30):
-            assert (await site.browse("GET", "/live?at=/"))[1].startswith("data:")
-        waits.cancel()
-
-    run(story)
+    site = Site(tmp_path, [ApiRoute("/v1/nodes/{node}/errands/{errand}", "Errand", silent)])
+    await site.sign_in("monitor")
+    waits = asyncio.create_task(site.browse("GET", "/live?at=/nodes/node2/errands/checkup"))
+    await is_asked.wait()
+    async with asyncio.timeout(30):
+        assert (await site.page("/live?at=/")).startswith("data:")
+    waits.cancel()
 
 
-def test_what_was_searched_for_is_not_asked_of_all_servers_each_second(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("monitor")
-        assert 'data-live="events"' in (await site.browse("GET", "/events"))[1]
-        for search in ("find=node2", "only=failures"):
-            assert 'data-live="' not in (await site.browse("GET", f"/events?{search}"))[1]
-
-    run(story)
+async def test_what_was_searched_for_is_not_asked_of_all_servers_each_second(site: Site) -> None:
+    await site.sign_in("monitor")
+    assert 'data-live="events"' in await site.page("/events")
+    for search in ("find=node2", "only=failures"):
+        assert 'data-live="' not in await site.page(f"/events?{search}")
 
 
-def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("admin")
-        assert "Change monitor" in words((await site.browse("GET", "/users?name=monitor"))[1])
-        status, page = await site.browse("POST", "/users", name="monitor", role="admin", password="another one")
-        assert (status, "an account of this name" in words(page)) == (409, True)
-        status, page = await site.browse("POST", "/users", name="monitor", role="monitor", token="1")
-        assert status == 409
-        assert "an account of this name" in page.partition("Let a program in")[2]
-        assert await site.browse("POST", "/users?name=monitor", name="monitor", role="control") == (303, "/users")
-        status, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
-        assert status == 200
-        (token,) = re.findall(r"Authorization: Bearer ([^<]+)<", unescape(page))
-        answer = await site.ask("GET", "/v1/status", {"authorization": f"Bearer {token}"})
-        assert answer.status == 200
-        assert token not in unescape((await site.browse("GET", "/users"))[1])
-        await site.sign_in("monitor")  # With the password of before.
-        assert "monitor may view, drain" in words((await site.browse("GET", "/"))[1])
-
-    run(story)
+async def test_people_get_other_roles_and_programs_a_token(site: Site) -> None:
+    await site.sign_in("admin")
+    assert "Change monitor" in words(await site.page("/users?name=monitor"))
+    status, page = await site.browse("POST", "/users", name="monitor", role="admin", password="another one")
+    assert (status, "an account of this name" in words(page)) == (409, True)
+    status, page = await site.browse("POST", "/users", name="monitor", role="monitor", token="1")
+    assert status == 409
+    assert "an account of this name" in page.partition("Let a program in")[2]
+    assert await site.browse("POST", "/users?name=monitor", name="monitor", role="control") == (303, "/users")
+    status, page = await site.browse("POST", "/users", name="grafana", role="monitor", token="1")
+    assert status == 200
+    (token,) = re.findall(r"Authorization: Bearer ([^<]+)<", unescape(page))
+    answer = await site.ask("GET", "/v1/status", {"authorization": f"Bearer {token}"})
+    assert answer.status == 200
+    assert token not in unescape(await site.page("/users"))
+    await site.sign_in("monitor")  # With the password of before.
+    assert "monitor may view, drain" in words(await site.page("/"))
 
 
-def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Path) -> None:
+async def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Path) -> None:
     package, got, begun = bytes(range(256)) * 5000, bytearray(), []
 
     async def take(request: Request) -> dict[str, Any]:
@@ -382,25 +327,22 @@ def test_a_package_goes_to_farmd_whole_and_is_installed_everywhere(tmp_path: Pat
     head = b'--xy\r\nContent-Disposition: form-data; name="package"; filename="farmd.deb"\r\n\r\n'
     form = {**OURS, "content-type": "multipart/form-data; boundary=xy"}
 
-    async def story() -> None:
-        await site.sign_in("control")
-        assert (await site.browse("GET", "/upgrade"))[0] == 403
-        await site.sign_in("admin")
-        assert "This node runs farmd 7.1" in words((await site.browse("GET", "/upgrade"))[1])
-        headers = form | {"cookie": f"__Host-farmd={site.cookies['__Host-farmd']}"}
-        assert (await send(site.app, "POST", "/upgrade", headers, head + package[:99]))[0] == 400
-        got.clear()
-        status, answer, _ = await send(site.app, "POST", "/upgrade", headers, head + package + b"\r\n--xy--\r\n")
-        assert (status, answer["location"]) == (303, "/upgrade")
-        assert "node2: installing node2 runs 7.2" in words((await site.browse("GET", "/upgrade"))[1])
-
-    run(story)
+    await site.sign_in("control")
+    assert (await site.browse("GET", "/upgrade"))[0] == 403
+    await site.sign_in("admin")
+    assert "This node runs farmd 7.1" in words(await site.page("/upgrade"))
+    headers = form | {"cookie": f"__Host-farmd={site.cookies['__Host-farmd']}"}
+    assert (await send(site.app, "POST", "/upgrade", headers, head + package[:99]))[0] == 400
+    got.clear()
+    status, answer, _ = await send(site.app, "POST", "/upgrade", headers, head + package + b"\r\n--xy--\r\n")
+    assert (status, answer["location"]) == (303, "/upgrade")
+    assert "node2: installing node2 runs 7.2" in words(await site.page("/upgrade"))
     assert got == package
     assert begun == [{"sha256": hashlib.sha256(package).hexdigest(), "everywhere": True}]
 
 
 @pytest.mark.parametrize("piece", [1, 7, 4096])
-def test_a_file_is_found_in_a_form_however_it_comes(piece: int) -> None:
+async def test_a_file_is_found_in_a_form_however_it_comes(piece: int) -> None:
     whole = b"--xy\r\nContent-Disposition: form-data\r\n\r\nabc\r\n--x\r\nabc\r\n--xy--\r\n"
 
     async def stream() -> AsyncIterator[bytes]:
@@ -409,31 +351,25 @@ def test_a_file_is_found_in_a_form_however_it_comes(piece: int) -> None:
 
     form = SimpleNamespace(headers={"content-type": 'multipart/form-data; boundary="xy"'}, stream=stream)
 
-    async def story() -> bytes:
-        return b"".join([part async for part in FormFile(form).pieces(4)])  # type: ignore[arg-type]
-
-    assert asyncio.run(story()) == b"abc\r\n--x\r\nabc"
+    assert b"".join([part async for part in FormFile(form).pieces(4)]) == b"abc\r\n--x\r\nabc"
 
 
-def test_many_servers_fold_into_strips(site: Site) -> None:
+async def test_many_servers_fold_into_strips(site: Site) -> None:
     site.farm.current["members"] = [member(number, "failed" if number == 9 else "up") for number in range(1, 65)]
 
-    async def story() -> None:
-        await site.sign_in("control")
-        status, page = await site.browse("GET", "/")
-        assert (status, page.count("<i class="), "63 of 64 nodes serve" in words(page)) == (200, 64, True)
-        assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
-        for one in site.farm.current["members"][1:]:
-            one["state"] = "failed"
-        site.forget()
-        page = (await site.browse("GET", "/"))[1]
-        assert "node2, node3 and 61 more" in words(page)
-        assert "node4," not in words(page)
-
-    run(story)
+    await site.sign_in("control")
+    status, page = await site.browse("GET", "/")
+    assert (status, page.count("<i class="), "63 of 64 nodes serve" in words(page)) == (200, 64, True)
+    assert (await site.browse("GET", "/order/drain?node=node64"))[0] == 200
+    for one in site.farm.current["members"][1:]:
+        one["state"] = "failed"
+    site.forget()
+    page = await site.page("/")
+    assert "node2, node3 and 61 more" in words(page)
+    assert "node4," not in words(page)
 
 
-def test_a_test_message_is_one_button(tmp_path: Path) -> None:
+async def test_a_test_message_is_one_button(tmp_path: Path) -> None:
     asked: list[str] = []
 
     async def answer(request: Request) -> dict[str, Any]:
@@ -442,43 +378,34 @@ def test_a_test_message_is_one_button(tmp_path: Path) -> None:
 
     site = Site(tmp_path, [ApiRoute("/v1/stories/test", "Operation", answer, "POST")])
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        assert "/order/notice" in (await site.browse("GET", "/configuration"))[1]
-        assert "Send a test message?" in (await site.browse("GET", "/order/notice"))[1]
-        assert await site.browse("POST", "/order/notice") == (303, "/configuration")
-
-    run(story)
+    await site.sign_in("admin")
+    assert "/order/notice" in await site.page("/configuration")
+    assert "Send a test message?" in await site.page("/order/notice")
+    assert await site.browse("POST", "/order/notice") == (303, "/configuration")
     assert asked == ["/v1/stories/test"]
 
 
-def test_events_are_found_by_who_gave_the_command(site: Site) -> None:
+async def test_events_are_found_by_who_gave_the_command(site: Site) -> None:
     site.farm.log.append("drain.requested", "node2 drains", {"by": "ops"})
     site.farm.log.append("module.failed", "node3 has failed", {})
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        for only, found in (("people", (True, False)), ("failures", (False, True)), ("", (True, True))):
-            page = words((await site.browse("GET", f"/events?only={only}"))[1])
-            assert ("node2 drains" in page, "node3 has failed" in page) == found
-
-    run(story)
+    await site.sign_in("monitor")
+    for only, found in (("people", (True, False)), ("failures", (False, True)), ("", (True, True))):
+        page = words(await site.page(f"/events?only={only}"))
+        assert ("node2 drains" in page, "node3 has failed" in page) == found
 
 
-def test_a_search_goes_back_further_than_the_page(site: Site) -> None:
+async def test_a_search_goes_back_further_than_the_page(site: Site) -> None:
     site.farm.log.append("drain.requested", "node2 drains", {"by": "ops"})
     for number in range(100):
         site.farm.log.append("note", f"note {number}", {})
 
-    async def story() -> None:
-        await site.sign_in("monitor")
-        assert "node2 drains" not in words((await site.browse("GET", "/events"))[1])
-        assert "node2 drains" in words((await site.browse("GET", "/events?find=drains"))[1])
-
-    run(story)
+    await site.sign_in("monitor")
+    assert "node2 drains" not in words(await site.page("/events"))
+    assert "node2 drains" in words(await site.page("/events?find=drains"))
 
 
-def test_hostile_names_are_text(site: Site) -> None:
+async def test_hostile_names_are_text(site: Site) -> None:
     evil = '"><script>alert(1)</script>'
     site.farm.current["farm"] = site.farm.current["members"][1]["name"] = evil
     site.farm.problem(evil)
@@ -486,89 +413,74 @@ def test_hostile_names_are_text(site: Site) -> None:
     site.farm.current["modules"] = [module("UP", "Ready")]
     site.farm.current["modules"][0]["name"] = evil
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        for path in ("/", "/events", "/nodes/node1", f"/events?{urlencode({'find': evil})}", "/users"):
-            status, page = await site.browse("GET", path)
-            assert (status, "<script>alert" in page) == (200, False), path
-
-    run(story)
+    await site.sign_in("admin")
+    for path in ("/", "/events", "/nodes/node1", f"/events?{urlencode({'find': evil})}", "/users"):
+        status, page = await site.browse("GET", path)
+        assert (status, "<script>alert" in page) == (200, False), path
 
 
-def test_a_page_goes_on_at_another_server_from_the_same_address(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
-        await site.sign_in("monitor")
-        ticket = site.guard.ticket(site.cookies["__Host-farmd"].strip('"'), "192.0.2.9")
-        await site.browse("POST", "/logout")
-        with monkeypatch.context() as restart:  # A change of the configuration: farmd starts anew on all servers.
-            restart.setattr(site, "ask", AsyncMock(side_effect=DaemonUnreachable("farmd", "it does not run", "Wait")))
-            status, page = await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={})
-            assert (status, '<meta http-equiv="refresh"' in page) == (503, True)
-        assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
-        assert "monitor has read-only access" in (await site.browse("GET", "/"))[1]
-        with raises_kind(SESSION_INVALID):
-            site.guard.admitted(ticket, "192.0.2.10")
-
-    run(story)
-
-
-def test_an_open_page_is_sent_its_parts(site: Site) -> None:
-    async def story() -> None:
-        await site.sign_in("monitor")
-        _, stream = await site.browse("GET", "/live?at=%2F")
-        news = json.loads(stream.removeprefix("data: ").splitlines()[0])
-        assert news["tab"] == "good"
-        assert {"answers", "board", "latest", "problems"} <= set(news["parts"])
-
-    run(story)
+async def test_a_page_goes_on_at_another_server_from_the_same_address(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await site.sign_in("monitor")
+    ticket = site.guard.ticket(site.cookies["__Host-farmd"].strip('"'), "192.0.2.9")
+    await site.browse("POST", "/logout")
+    with monkeypatch.context() as restart:  # A change of the configuration: farmd starts anew on all servers.
+        restart.setattr(site, "ask", AsyncMock(side_effect=DaemonUnreachable("farmd", "it does not run", "Wait")))
+        status, page = await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={})
+        assert (status, '<meta http-equiv="refresh"' in page) == (503, True)
+    assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
+    assert "monitor has read-only access" in await site.page("/")
+    with raises_kind(SESSION_INVALID):
+        site.guard.admitted(ticket, "192.0.2.10")
 
 
-def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
+async def test_an_open_page_is_sent_its_parts(site: Site) -> None:
+    await site.sign_in("monitor")
+    _, stream = await site.browse("GET", "/live?at=%2F")
+    news = json.loads(stream.removeprefix("data: ").splitlines()[0])
+    assert news["tab"] == "good"
+    assert {"answers", "board", "latest", "problems"} <= set(news["parts"])
+
+
+async def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
     site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        _, page = await site.browse("GET", "/configuration")
-        (seen,) = set(re.findall(r'name="revision" value="(\d+)"', page))
-        text = keeper.newest().files.farm_toml
-        first = await site.browse("POST", "/configuration", do="try", revision=seen, text=f"# one\n{text}")
-        assert first == (303, "/configuration")
-        assert "admin on node0 is trying a change: farm.toml is changed." in words(
-            (await site.browse("GET", "/configuration"))[1]
-        )
-        for what in ("try", "check"):
-            status, page = await site.browse("POST", "/configuration", do=what, revision=seen, text=f"# two\n{text}")
-            said = words(page)
-            assert (status, "admin on node0 has changed the configuration since" in said) == (409, True)
-            assert ("+ # one" in said, "# two" in said) == (True, True), "what the other changed, and one's own text"
-        assert keeper.newest().files.farm_toml.startswith("# one")
+    await site.sign_in("admin")
+    page = await site.page("/configuration")
+    (seen,) = set(re.findall(r'name="revision" value="(\d+)"', page))
+    text = keeper.newest().files.farm_toml
+    first = await site.browse("POST", "/configuration", do="try", revision=seen, text=f"# one\n{text}")
+    assert first == (303, "/configuration")
+    assert "admin on node0 is trying a change: farm.toml is changed." in words(await site.page("/configuration"))
+    for what in ("try", "check"):
+        status, page = await site.browse("POST", "/configuration", do=what, revision=seen, text=f"# two\n{text}")
+        said = words(page)
+        assert (status, "admin on node0 has changed the configuration since" in said) == (409, True)
+        assert ("+ # one" in said, "# two" in said) == (True, True), "what the other changed, and one's own text"
+    assert keeper.newest().files.farm_toml.startswith("# one")
 
-        assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
-        _, page = await site.browse("GET", "/configuration")
-        (now,) = set(re.findall(r'name="revision" value="(\d+)"', page))
-        assert (await site.browse("POST", "/configuration", do="try", revision=now, text=f"# two\n{text}"))[0] == 303
-
-    run(story)
+    assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
+    page = await site.page("/configuration")
+    (now,) = set(re.findall(r'name="revision" value="(\d+)"', page))
+    assert (await site.browse("POST", "/configuration", do="try", revision=now, text=f"# two\n{text}"))[0] == 303
 
 
-def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
+async def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
     site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
     text = keeper.newest().files.farm_toml
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        for new, count in ((f"# one\n{text}", 0), (text.replace("[farm]", '[farm]\ndelivery = "external"', 1), 1)):
-            assert new != text
-            _, page = await site.browse("POST", "/configuration", do="check", revision="0", text=new)
-            assert page.count("their connections are reset: node0.") == count, page
-            assert "are reset" not in page.partition('<table class="diff">')[2].partition("</table>")[0]
-
-    run(story)
+    await site.sign_in("admin")
+    for new, count in ((f"# one\n{text}", 0), (text.replace("[farm]", '[farm]\ndelivery = "external"', 1), 1)):
+        assert new != text
+        _, page = await site.browse("POST", "/configuration", do="check", revision="0", text=new)
+        assert page.count("their connections are reset: node0.") == count, page
+        assert "are reset" not in page.partition('<table class="diff">')[2].partition("</table>")[0]
 
 
-def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
     endpoints = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes
     asked: list[Address] = []
@@ -582,17 +494,14 @@ def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pyt
     text = keeper.newest().files.farm_toml
     site = Site(tmp_path, endpoints)
 
-    async def story() -> None:
-        await site.sign_in("admin")
-        for last, refused in ((212, False), (213, True)):
-            new = f'{text}\n[[vip]]\naddress = "192.0.2.{last}"\n'
-            for what in ("check", "try"):
-                status, page = await site.browse("POST", "/configuration", do=what, text=new)
-                assert ((status == 409), "another host has it" in page) == (refused, refused), page
-            if not refused:  # Until a change is confirmed, every other change is refused.
-                assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
-
-    run(story)
+    await site.sign_in("admin")
+    for last, refused in ((212, False), (213, True)):
+        new = f'{text}\n[[vip]]\naddress = "192.0.2.{last}"\n'
+        for what in ("check", "try"):
+            status, page = await site.browse("POST", "/configuration", do=what, text=new)
+            assert ((status == 409), "another host has it" in page) == (refused, refused), page
+        if not refused:  # Until a change is confirmed, every other change is refused.
+            assert (await site.browse("POST", "/configuration", do="confirm"))[0] == 303
     assert {str(vip) for vip in asked} == {"192.0.2.212", "192.0.2.213"}, "only new ones"
 
 
@@ -647,7 +556,7 @@ def test_charts_keep_the_greatest_numbers_and_say_them() -> None:
     assert curve([1]) is None
 
 
-def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:
+async def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:
     config = farms.config(tmp_path)
 
     async def look(group: str = "") -> list[Mapping[str, int]]:
@@ -668,12 +577,9 @@ def test_charts_go_on_when_farmd_starts_again(tmp_path: Path) -> None:
         await asyncio.gather(running, return_exceptions=True)
         return cast(list[Mapping[str, int]], cast(Mapping[str, Any], found)["points"])
 
-    async def story() -> None:
-        assert len(await look()) == 1
-        second = await look("heavy")
-        assert second == [second[0]] * 2
-        assert second[0] == {"node1": 33, "node2": 33, "node3": 33}
-        os.utime(tmp_path / "history.json", (0, 0))
-        assert len(await look()) == 1, "it was off for long"
-
-    run(story)
+    assert len(await look()) == 1
+    second = await look("heavy")
+    assert second == [second[0]] * 2
+    assert second[0] == {"node1": 33, "node2": 33, "node3": 33}
+    os.utime(tmp_path / "history.json", (0, 0))
+    assert len(await look()) == 1, "it was off for long"

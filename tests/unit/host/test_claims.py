@@ -92,7 +92,7 @@ def test_advertisements_for_other_addresses_hide_no_claim(head: Packet, send: Se
 
 @pytest.mark.parametrize("vip", [farms.VIP4, farms.VIP6], ids=str)
 @pytest.mark.parametrize(("mac", "answers"), [(b"\2rival", 1), (b"\2peer1", 0), (b"\2mine1", 0)])
-def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_network(
+async def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_network(
     vip: Address, mac: bytes, answers: int, send: Send, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: {b"\2peer1"})
@@ -110,21 +110,20 @@ def test_a_directed_farm_contradicts_strangers_only_and_also_while_it_asks_the_n
         may_end.wait(10)
         return {}
 
-    async def claim() -> None:
-        running = asyncio.create_task(watch.run())
-        await asyncio.to_thread(asking.wait, 10)
-        send(neighbour.announcement(mac, vip))
-        for _ in range(20):
-            await asyncio.sleep(0.005)
-        running.cancel()
-        may_end.set()
-
     monkeypatch.setattr(claims, "rivals", ask)
-    asyncio.run(claim())
+    running = asyncio.create_task(watch.run())
+    await asyncio.to_thread(asking.wait, 10)
+    send(neighbour.announcement(mac, vip))
+    for _ in range(20):
+        await asyncio.sleep(0.005)
+    running.cancel()
+    may_end.set()
     assert [call.args for call in engine.ask.mock_calls] == [("announce",)] * answers
 
 
-def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     peers, named = {b"former"}, []
     engine = MagicMock(report=AsyncMock())
     watch = address_conflicts.AddressConflicts(
@@ -141,7 +140,7 @@ def test_a_peers_former_mac_address_is_a_rival_only_if_it_goes_on_answering(monk
     monkeypatch.setattr(address_conflicts, "peer_macs", lambda _: peers)
     monkeypatch.setattr("farmd.host.vips.other_interfaces.close", MagicMock())
     for _ in range(3):
-        asyncio.run(watch.poll())
+        await watch.poll()
     assert named == [set(), {b"rival!"}, {b"rival!", b"former"}]
 
 
@@ -162,7 +161,7 @@ def test_the_farms_own_mac_is_no_longer_a_rival_once_this_node_has_moved_there()
 
 
 @pytest.mark.parametrize("waits_for", ["ask", "report"])
-def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
+async def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
     monkeypatch: pytest.MonkeyPatch, waits_for: str
 ) -> None:
     config, engine = farms.config(), FakeEngine()
@@ -175,5 +174,5 @@ def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
     monkeypatch.setattr(address_conflicts, "readable", AsyncMock(side_effect=[None, EOFError]))
     monkeypatch.setattr(address_conflicts, "_MOVE_S", -1.0)  # No claim stays in doubt.
     with pytest.raises(EOFError):
-        asyncio.run(watch._hear())
+        await watch._hear()
     assert watch.seen.now() == ((farms.VIP4, b"rival!"),)

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 import sys
 import time
@@ -32,14 +31,14 @@ def test_a_process_that_ends_while_it_waits_for_a_program_writes_no_traceback() 
     assert ended.stderr == ""
 
 
-def test_the_time_limit_holds_although_the_pipes_stay_open() -> None:
+async def test_the_time_limit_holds_although_the_pipes_stay_open() -> None:
     began_s = time.monotonic()
     with pytest.raises(TimeoutError):
-        asyncio.run(command.run(["sh", "-c", "sleep 10 & wait"], "", 0.5))
+        await command.run(["sh", "-c", "sleep 10 & wait"], "", 0.5)
     assert time.monotonic() - began_s < 8
 
 
-def test_only_the_end_of_too_much_output_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_the_end_of_too_much_output_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(programs, "_MOST_BYTES", 5)
-    end = asyncio.run(command.run(["sh", "-c", "seq 1000; seq 2000 >&2; exit 3"], ""))
+    end = await command.run(["sh", "-c", "seq 1000; seq 2000 >&2; exit 3"], "")
     assert end == command.CommandEnd(3, "1000\n", "2000\n")

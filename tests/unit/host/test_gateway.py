@@ -199,16 +199,13 @@ def test_a_router_that_tests_its_ipv6_address_keeps_it(source: IPv4Address | IPv
         assert "dadfailed" not in router.ip("address show dev eth0")
 
 
-def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_raw_sockets_that_are_refused_are_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise PermissionError
 
-    async def ask() -> bool:
-        monkeypatch.setattr("farmd.base.net.packet_socket.PacketSocket.__init__", refuse)
-        return await reachable(GW4, InterfaceFacts("eth0", 2, MAC, "", "", 1500), 0.1)
-
+    monkeypatch.setattr("farmd.base.net.packet_socket.PacketSocket.__init__", refuse)
     with raises_kind(RAW_SOCKETS_FORBIDDEN):
-        asyncio.run(ask())
+        await reachable(GW4, InterfaceFacts("eth0", 2, MAC, "", "", 1500), 0.1)
 
 
 TYPO = IPv4Address("10.1.0.245")

@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import shlex
 import subprocess
 from pathlib import Path
+from unittest.mock import AsyncMock, call
 
 import pytest
 
@@ -19,62 +19,51 @@ from farmd.host import command, systemd
 from tests.raising import raises_kind
 
 
-def test_settings_replace_what_the_unit_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    calls: list[tuple[str, ...]] = []
-
-    async def systemctl(*arguments: str) -> str:
-        calls.append(arguments)
-        return ""
-
-    monkeypatch.setattr(systemd, "_RUNTIME", tmp_path)
+@pytest.fixture
+def systemctl(monkeypatch):
+    systemctl = AsyncMock(return_value="")
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
+    return systemctl
+
+
+async def test_settings_replace_what_the_unit_says(systemctl, tmp_path, monkeypatch):
+    monkeypatch.setattr(systemd, "_RUNTIME", tmp_path)
     settings = {"Type": "notify", "ExecStart": "/bin/db", "ExecStop": ""}
 
-    asyncio.run(systemd.override("db@1", settings))
-    asyncio.run(systemd.override("db@1.service", settings))
+    await systemd.override("db@1", settings)
+    await systemd.override("db@1.service", settings)
 
     # A second ExecStart would be added to the first one, and refused.
     text = "[Service]\nType=notify\nExecStart=\nExecStart=/bin/db\nExecStop=\n"
     assert (tmp_path / "db@1.service.d" / "farmd.conf").read_text() == text
-    assert calls == [("daemon-reload",)]
+    assert systemctl.await_args_list == [call("daemon-reload")]
 
-    asyncio.run(systemd.override("db@1", {}, "farm-mirror@db.service"))
+    await systemd.override("db@1", {}, "farm-mirror@db.service")
     assert "[Unit]\nAfter=farm-mirror@db.service\n" in (tmp_path / "db@1.service.d" / "farmd.conf").read_text()
 
-    calls.clear()
+    systemctl.reset_mock()
     for _ in range(2):
-        asyncio.run(systemd.end_override("db@1"))
-    assert (list(tmp_path.glob("*/*")), calls) == ([], [("daemon-reload",)])
+        await systemd.end_override("db@1")
+    assert (list(tmp_path.glob("*/*")), systemctl.await_args_list) == ([], [call("daemon-reload")])
 
 
-def test_the_programs_of_a_unit_are_found_also_behind_a_shell(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_the_programs_of_a_unit_are_found_also_behind_a_shell(systemctl, tmp_path):
     for version in ("14", "15"):
         (tmp_path / version).mkdir()
         (tmp_path / version / "db").touch(mode=0o755)
-    start = (
+    systemctl.return_value = (
         f"{{ path=/bin/sh ; argv[]=/bin/sh -c v=${{i%/*}}; exec {tmp_path}/$$v/db -D /etc/db/%I ; ignore_errors=no }}"
     )
 
-    async def systemctl(*_: str) -> str:
-        return start
-
-    monkeypatch.setattr(systemd, "_systemctl", systemctl)
-    found = asyncio.run(systemd.programs("db"))
+    found = await systemd.programs("db")
     assert found == ["/bin/sh", f"{tmp_path}/14/db", f"{tmp_path}/15/db"]
 
 
-def test_a_unit_has_as_long_to_start_as_it_says_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    limits: list[float | None] = []
-
-    async def systemctl(*arguments: str, timeout_s: float | None = 1.0) -> str:
-        limits.append(timeout_s)
-        return ""
-
-    monkeypatch.setattr(systemd, "_systemctl", systemctl)
-    asyncio.run(systemd.start("db"))
+async def test_a_unit_has_as_long_to_start_as_it_says_itself(systemctl):
+    await systemd.start("db")
 
     # A database that was cut off may recover for hours; a limit of ours would begin that again and again.
-    assert limits == [None]
+    assert [one.kwargs["timeout_s"] for one in systemctl.await_args_list] == [None]
 
 
 @pytest.mark.parametrize(
@@ -84,7 +73,7 @@ def test_a_unit_has_as_long_to_start_as_it_says_itself(monkeypatch: pytest.Monke
         ('LOG:  unrecognized configuration parameter "wrong"', "FATAL:  configuration file contains errors"),
     ],
 )
-def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.MonkeyPatch, why: str, end: str) -> None:
+async def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.MonkeyPatch, why: str, end: str) -> None:
     async def run(*_: object) -> CommandEnd:
         return CommandEnd(0, f"starting\n{why}\n{end}", "")
 
@@ -96,7 +85,7 @@ def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(command, "run", run)
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
     with raises_kind(UNIT_FAILED, unit="nginx", cause=why):
-        asyncio.run(systemd.start("nginx"))
+        await systemd.start("nginx")
 
 
 def test_the_end_of_a_virtual_machine_that_has_died_is_not_waited_for(tmp_path: Path) -> None:

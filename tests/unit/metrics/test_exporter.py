@@ -32,7 +32,7 @@ from farmd.metrics.families import ExporterFacts
 from farmd.metrics.serve import serve
 from farmd.metrics.server import MetricsServer
 from farmd.model.nodes import Role
-from tests.unit.fake_farmd import Served, serving
+from tests.unit.fake_farmd import Served
 from tests.unit.farms import config
 
 HERE = ip_address("127.0.0.1")
@@ -70,12 +70,6 @@ class Broken(Client):
         if error := self.broken.get(target.partition("?")[0]):
             raise error
         return super()._call(method, target, *rest, **more)
-
-
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
 
 
 def test_a_scrape_reads_the_daemon(farm: Served, tmp_path: Path) -> None:

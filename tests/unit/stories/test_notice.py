@@ -107,31 +107,27 @@ async def _take(port_of: asyncio.Future[int], said: list[bytes], answers: Mappin
         await server.serve_forever()
 
 
-def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
+async def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
     smtp = {b"": b"220 mail\r\n", b"ehlo": b"250 mail\r\n", b"mail": b"250 ok\r\n", b"rcpt": b"250 ok\r\n"}
     smtp |= {b"data": b"354 go\r\n", b"DATA": b"354 go\r\n", b".": b"250 taken\r\n", b"QUIT": b"221 bye\r\n"}
     smtp |= {word.upper(): answer for word, answer in smtp.items()}
 
-    async def run() -> tuple[list[bytes], list[bytes], list[str]]:
-        mails: list[bytes] = []
-        posts: list[bytes] = []
-        ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
-        tasks = [
-            asyncio.create_task(_take(ports[0], mails, smtp)),
-            asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
-        ]
-        mail, web = [await port for port in ports]
-        notify = Notify(
-            mail=("ops@example.com",),
-            smtp=("127.0.0.1", mail),
-            webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
-        )
-        failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
-        for task in tasks:
-            task.cancel()
-        return mails, posts, failed
-
-    mails, posts, failed = asyncio.run(run())
+    mails: list[bytes] = []
+    posts: list[bytes] = []
+    ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
+    tasks = [
+        asyncio.create_task(_take(ports[0], mails, smtp)),
+        asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
+    ]
+    mail, web = [await port for port in ports]
+    notify = Notify(
+        mail=("ops@example.com",),
+        smtp=("127.0.0.1", mail),
+        webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
+    )
+    failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
+    for task in tasks:
+        task.cancel()
 
     assert b"Subject: [shop] web moved\r\n" in mails
     assert b"web moved. Well again.\r\n" in mails
