@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from farmd.cluster.engine.report import EngineReport, PeerReport
+from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Member, Profile
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
@@ -55,6 +56,11 @@ def config(folder: Path = Path("/nowhere"), profile: Profile = Profile.EXCLUSIVE
         pin_dir=folder / "pins",
         state_dir=folder / "state",
     )
+
+
+def parse(text: str) -> FarmConfig:
+    """What node1 makes of this farm.toml."""
+    return reader.parse(text, Path("farm.toml"), host_name="node1")
 
 
 FILE = ConfigId(0xC0FFEE)

@@ -32,6 +32,7 @@ from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
 from farmd.findings.catalogue.tools import FILE_EXISTS, FILTER_DISAGREES, NEW_FILE_UNWRITABLE
 from farmd.findings.catalogue.usage import COMMAND_IS_LOCAL, CONSENT_NEEDED
 from tests.raising import raises_kind
+from tests.unit.alone import write_farm
 from tests.unit.cli.failing import fails
 from tests.unit.fake_farmd import (
     Served,
@@ -386,10 +387,8 @@ def test_events_show_the_newest_last(ctl, farm):
     assert [line.split()[0] for line in lines[1:]] == ["4", "5"]
     assert lines[2].endswith("view.started  view 5 started")
 
-    assert [
-        event["id"]
-        for event in json.loads(ctl("events", "--after", "1", "--limit", "2", "--json").out)["data"]["events"]
-    ] == [2, 3]
+    events = json.loads(ctl("events", "--after", "1", "--limit", "2", "--json").out)["data"]["events"]
+    assert [event["id"] for event in events] == [2, 3]
 
 
 def test_follow_goes_on_across_a_restart_of_farmd(tmp_path: Path) -> None:
@@ -460,43 +459,12 @@ def test_json_is_one_answer_in_the_form_of_all(ctl, command, kind, tmp_path, mon
 
 # -- files ------------------------------------------------------------------------------------------------------------
 
-_FARM_TOML = """\
-[farm]
-name = "web"
-key_file = "farm.key"
-[node]
-name = "node1"
-interfaces = ["eth0"]
-[[member]]
-name = "node1"
-number = 0
-addresses = ["10.77.0.11"]
-[[member]]
-name = "node2"
-number = 1
-addresses = ["10.77.0.12"]
-[[member]]
-name = "node3"
-number = 2
-addresses = ["10.77.0.13"]
-[[vip]]
-address = "10.77.0.100"
-[[rule]]
-name = "web"
-vip = "10.77.0.100"
-protocol = "tcp"
-port = 80
-"""
-
 
 def test_check_config(ctl, tmp_path):
-    file = tmp_path / "farm.toml"
-    file.write_text(_FARM_TOML)
+    file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
 
-    assert (
-        ctl("check-config", str(file)).out
-        == f"{file}: valid. Farm web: 3 members, 1 VIP, 1 rule; this node is node1.\n"
-    )
+    said = ctl("check-config", str(file)).out
+    assert said == f"{file}: valid. Farm alone: 3 members, 1 VIP, 1 rule; this node is node1.\n"
     assert json.loads(ctl("check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
 
 
@@ -509,8 +477,8 @@ def test_with_json_an_error_is_the_last_line_of_stderr(ctl):
 
 
 def test_an_invalid_config_is_9_with_every_problem(ctl, tmp_path):
-    file = tmp_path / "farm.toml"
-    file.write_text(_FARM_TOML.replace("port = 80", "prot = 80").replace("number = 2", "numbr = 2"))
+    file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
+    file.write_text(file.read_text().replace("port = 80", "prot = 80").replace("number = 2", "numbr = 2"))
 
     output = ctl("check-config", str(file), code=9)
     assert output.out == ""

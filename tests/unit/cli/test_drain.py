@@ -303,4 +303,4 @@ def test_a_command_that_no_view_carries_out_fails(command: str, farm: Served, mo
     for method in ("drain", "ready", "set_weight"):
         monkeypatch.setattr(farm.backend, method, AsyncMock(return_value={"accepted": False, "text": "ordered"}))
 
-    fails([*command.split()], 7, NOT_AGREED)
+    fails(command.split(), 7, NOT_AGREED)

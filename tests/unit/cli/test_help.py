@@ -46,11 +46,6 @@ See [the limits](../limits.md#votes), [below](#check) and <https://example.org/a
 """
 
 
-def said(capsys, *words):
-    assert run(words) == 0
-    return capsys.readouterr().out
-
-
 @pytest.fixture
 def pages(tmp_path: Path, monkeypatch):
     (tmp_path / "runbooks").mkdir()
@@ -62,8 +57,8 @@ def pages(tmp_path: Path, monkeypatch):
 
 
 @pytest.mark.parametrize("words", [[], ["--help"], ["help"], ["-h", "status"]])
-def test_the_overview_names_every_command_on_one_screen(capsys, pages, words):
-    text = said(capsys, *words)
+def test_the_overview_names_every_command_on_one_screen(ctl, pages, words):
+    text = ctl(*words).out
     lines = text.splitlines()
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
@@ -89,12 +84,12 @@ def test_every_example_parses(path):
 
 
 @pytest.mark.parametrize("path", ["drain", "module", "module start", "ready"])
-def test_help_of_a_command_is_what_its_option_shows(capsys, pages, path):
-    assert said(capsys, "help", *path.split()) == said(capsys, *path.split(), "--help")
+def test_help_of_a_command_is_what_its_option_shows(ctl, pages, path):
+    assert ctl("help", *path.split()).out == ctl(*path.split(), "--help").out
 
 
-def test_a_page_is_wrapped_but_its_commands_are_not(capsys, pages):
-    lines = said(capsys, "help", "no-quorum").splitlines()
+def test_a_page_is_wrapped_but_its_commands_are_not(ctl, pages):
+    lines = ctl("help", "no-quorum").out.splitlines()
     assert lines[:2] == ["No quorum", "========="]
     assert [line.strip() for line in lines if len(line) > 80] == [LONG]
     assert any("`farmctl undrain node1 --alone`" in line for line in lines)
@@ -102,14 +97,14 @@ def test_a_page_is_wrapped_but_its_commands_are_not(capsys, pages):
     assert lines[-4:] == ["2. Wait.", "", "A cable", "    Fix: Plug it in"]
 
 
-def test_a_word_that_is_command_and_topic_shows_both(capsys, pages):
-    text = said(capsys, "help", "upgrade")
+def test_a_word_that_is_command_and_topic_shows_both(ctl, pages):
+    text = ctl("help", "upgrade").out
     assert text.index("Usage: farmctl upgrade") < text.index("Upgrade a cluster")
-    assert json.loads(said(capsys, "help", "upgrade", "--json"))["data"]["text"] == text.rstrip("\n")
+    assert json.loads(ctl("help", "upgrade", "--json").out)["data"]["text"] == text.rstrip("\n")
 
 
-def test_topics_are_listed_and_guessed(capsys, pages):
-    assert re.search(r"runbooks:\n  no-quorum +No quorum\n", said(capsys, "help", "topics"))
+def test_topics_are_listed_and_guessed(ctl, capsys, pages):
+    assert re.search(r"runbooks:\n  no-quorum +No quorum\n", ctl("help", "topics").out)
     for wrong in ("no-qorum", "../limits"):
         assert run(["help", wrong]) == ExitCode.NOT_FOUND
     assert "Did you mean `farmctl help no-quorum`?" in capsys.readouterr().err
@@ -121,12 +116,12 @@ def test_every_page_of_the_manual_can_be_shown():
         assert TerminalText(Style(), lambda link: link).render(page.read_text(), 79).strip()
 
 
-def test_an_error_leads_to_its_code_and_the_code_to_its_runbook(capsys, pages):
+def test_an_error_leads_to_its_code_and_the_code_to_its_runbook(ctl, capsys, pages):
     code, (kind, *_) = next(one for one in kinds_by_code().items() if one[1][0].runbook == "no-quorum")
     error = FarmError("node1", "it has no quorum", "Start node2")
     error.finding = code
     print_error(error)
     assert capsys.readouterr().err.endswith(f"Start node2. More: `farmctl help {code}`\n")
-    text = said(capsys, "help", f"[{code}]")
+    text = ctl("help", f"[{code}]").out
     assert text.startswith(f"{code} ({kind.severity}): ")
     assert text.count("No quorum\n=========") == 1

@@ -327,9 +327,9 @@ def test_create_on_the_second_node_names_what_its_start_may_replace(ctl, tmp_pat
     assert out.index(f"{tmp_path / 'data'} now is then set aside") < out.index("farmctl mirror start")
 
 
-@pytest.mark.parametrize("words", [("status",), ("status", "db"), ("swap", "db")])
-def test_status_and_swap_warn_of_data_outside_of_the_mirror(ctl, tmp_path, monkeypatch, words):
+@pytest.mark.parametrize(("line", "code"), [("status", 0), ("status db", 0), ("swap db", 6)])
+def test_status_and_swap_warn_of_data_outside_of_the_mirror(ctl, tmp_path, monkeypatch, line, code):
     ctl(*_create(tmp_path))
     found = AsyncMock(side_effect=lambda status, _: {**status, "outside": ["/srv/wal"]})
     monkeypatch.setattr("farmd.daemon.mirrors.symlinks.OutsideData.added_to", found)
-    assert "mirror db has a link to /srv/wal" in ctl("mirror", *words).err
+    assert "mirror db has a link to /srv/wal" in ctl("mirror", *line.split(), code=code).err

@@ -135,7 +135,5 @@ def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):
 
 
 def test_version_needs_no_farmd(ctl, tmp_path):
-    assert json.loads(ctl("--socket", str(tmp_path / "none"), "version", "--json").out)["data"] == {
-        "farmctl": __version__,
-        "farmd": None,
-    }
+    said = ctl("--socket", str(tmp_path / "none"), "version", "--json").out
+    assert json.loads(said)["data"] == {"farmctl": __version__, "farmd": None}

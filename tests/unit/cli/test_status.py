@@ -284,18 +284,10 @@ def test_check_gives_the_step_that_belongs_to_its_reason(farm: Served, other: st
     farm.backend.current["problems"].append({"severity": other, "text": "mirror db lags", "next_step": "See db"})
     farm.backend.problem(own)
 
-    fails(
-        ["status", "--check"],
-        3,
-        CLUSTER_UNHEALTHY,
-        cause="node3 is failed",
-        remedy="Look at it",
-    )
+    fails(["status", "--check"], 3, CLUSTER_UNHEALTHY, cause="node3 is failed", remedy="Look at it")
 
 
-def test_wait_ends_when_the_last_node_is_there(
-    farm: Served, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_wait_ends_when_the_last_node_is_there(ctl, farm, monkeypatch):
     node3, answer = farm.backend.current["members"][2], farm.backend.status
     states = iter(["joining", "joining", "up"])
 
@@ -306,10 +298,8 @@ def test_wait_ends_when_the_last_node_is_there(
     monkeypatch.setattr(farm.backend, "status", status)
     monkeypatch.setattr("farmd.cli.report.status._POLL_S", 0.001)
 
-    code = run(["status", "--wait", "--wait-duration", "30"])
+    output = ctl("status", "--wait", "--wait-duration", "30")
 
-    output = capsys.readouterr()
-    assert code == 0
     assert output.err == "waiting: node3 is joining\n"
     assert "healthy" in output.out
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.config.farm import reader
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.schema import FarmFile
 from farmd.config.farm.validation import mistakes
 from farmd.config.schema_errors import read_shape
+from tests.unit.farms import parse
 
 PATH = Path("/etc/farmd/farm.toml")
 TEXT = """[farm]
@@ -26,10 +26,6 @@ addresses = ["192.0.2.11"]
 [[vip]]
 address = "198.51.100.1"
 """
-
-
-def parse(text: str):
-    return reader.parse(text, PATH, host_name="node1")
 
 
 @pytest.mark.parametrize("delivery", ["flood", "multicast"])

@@ -14,8 +14,7 @@ import pytest
 from farmd.cluster.engine.config_store import ConfigStore, EngineStart, KeyedConfig
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.config.farm import reader
-from farmd.config.farm.values import Delivery, FarmConfig, Listen, given_up
+from farmd.config.farm.values import Delivery, Listen, given_up
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.policy.explain import explain
@@ -29,16 +28,13 @@ from farmd.model.rules import Rule
 from tests.unit import farms
 from tests.unit.alone import write_farm
 from tests.unit.config.test_farm_file_problems import GOOD, problems
+from tests.unit.farms import parse
 
 EXTERNAL = GOOD.replace('name = "web"\n', 'name = "web"\ndelivery = "external"\n', 1)
 
 
-def read(text: str) -> FarmConfig:
-    return reader.parse(text, Path("farm.toml"), host_name="node1")
-
-
 def test_external_serves_health_urls_and_leaves_vips_to_the_balancer() -> None:
-    config = read(EXTERNAL)
+    config = parse(EXTERNAL)
     assert config.delivery is Delivery.EXTERNAL
     assert not config.filters
     assert config.health == Listen(IPv4Address(0), 4806)
@@ -47,22 +43,22 @@ def test_external_serves_health_urls_and_leaves_vips_to_the_balancer() -> None:
 
 
 def test_a_vip_that_packets_keep_is_put_on_the_host() -> None:
-    config = read(EXTERNAL.replace('"10.77.0.100"\n', '"10.77.0.100"\non_host = true\n', 1))
+    config = parse(EXTERNAL.replace('"10.77.0.100"\n', '"10.77.0.100"\non_host = true\n', 1))
     assert config.host_vips == config.vips
 
 
 def test_other_deliveries_have_filter_and_vips_and_health_urls_on_request() -> None:
-    config = read(GOOD)
+    config = parse(GOOD)
     assert config.filters
     assert config.host_vips == config.vips
     assert config.health is None
-    assert read(GOOD + "[health]\n").health == Listen(IPv4Address(0), 4806)
-    assert read(GOOD + '[health]\nlisten = "[::1]:8001"\n').health == Listen(ip_address("::1"), 8001)
+    assert parse(GOOD + "[health]\n").health == Listen(IPv4Address(0), 4806)
+    assert parse(GOOD + '[health]\nlisten = "[::1]:8001"\n').health == Listen(ip_address("::1"), 8001)
 
 
 def test_a_vip_may_be_a_nodes_own_address_only_where_nothing_filters() -> None:
     own = EXTERNAL.replace("10.77.0.100", "10.77.0.11")
-    assert read(own).vips == (ip_address("10.77.0.11"),)
+    assert parse(own).vips == (ip_address("10.77.0.11"),)
     assert "is an address of member" in problems(own.replace('delivery = "external"\n', ""))[0]
 
 
@@ -127,7 +123,7 @@ def test_a_port_without_a_rule_ends_only_when_such_ports_are_dropped() -> None:
 
 def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
     database = ModuleConfig("db", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
-    config = replace(read(EXTERNAL), pin_dir=tmp_path / "on-no-bpffs")
+    config = replace(parse(EXTERNAL), pin_dir=tmp_path / "on-no-bpffs")
     assert not asyncio.run(BalancerFence(config).show()).problems
 
     part = BalancerFence(replace(config, modules=(database,)))

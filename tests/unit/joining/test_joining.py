@@ -9,13 +9,11 @@ import time
 from dataclasses import replace
 from email.utils import formatdate
 from ipaddress import ip_address, ip_interface
-from pathlib import Path
 
 import pytest
 
 from farmd.base.errors import BadRequest
-from farmd.config.farm import reader
-from farmd.config.farm.values import FarmConfig, Profile
+from farmd.config.farm.values import Profile
 from farmd.config.store_url import part_of
 from farmd.daemon.changes.edits import back_to
 from farmd.daemon.membership.join import newcomer
@@ -35,16 +33,13 @@ from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.nodes import Role
 from farmd.revisions.files import ClusterFiles, shared
 from tests.raising import assert_kind, raises_kind
+from tests.unit.farms import parse
 from tests.unit.joining.ports import ports
 
 FIRST = NewMember("node1", 0, "192.0.2.11")
 SECOND = NewMember("node2", 1, "192.0.2.12")
 THIRD = NewMember("node3", 2, "192.0.2.13")
 VIP = ip_address("192.0.2.100")
-
-
-def read(text: str) -> FarmConfig:
-    return reader.parse(text, Path("farm.toml"), host_name="node1")
 
 
 def test_a_token_survives_being_copied_by_hand() -> None:
@@ -62,7 +57,7 @@ def test_half_a_token_is_refused(text: str) -> None:
 
 
 def test_a_first_farm_toml_is_valid_and_says_what_was_asked() -> None:
-    config = read(farm_text.first("web", FIRST, VIP, ports("443"), None))
+    config = parse(farm_text.first("web", FIRST, VIP, ports("443"), None))
 
     assert (config.vips, config.rules[0].port, config.me.name) == ((VIP,), 443, "node1")
     assert config.profile is Profile.EXCLUSIVE
@@ -72,7 +67,7 @@ def test_a_first_farm_toml_is_valid_and_says_what_was_asked() -> None:
     ("given", "served"), [((), []), (("53", "53/UDP", "30000-30099"), ["53/tcp", "53/udp", "30000-30099/tcp"])]
 )
 def test_a_first_farm_toml_has_a_rule_for_each_port(given, served) -> None:
-    config = read(farm_text.first("web", FIRST, VIP, ports(*given), None))
+    config = parse(farm_text.first("web", FIRST, VIP, ports(*given), None))
 
     assert [rule.served_at for rule in config.rules] == [f"{VIP}:{one}" for one in served]
 
@@ -84,10 +79,10 @@ def test_two_servers_go_on_alone_if_there_is_a_gateway_to_ask_and_three_never_do
     with_witness = farm_text.with_member(one, replace(SECOND, is_witness=True))
     without_gateway = farm_text.with_member(farm_text.first("web", FIRST, VIP, ports("80"), None), SECOND)
 
-    profiles = [read(text).profile for text in (two, three, with_witness, without_gateway)]
+    profiles = [parse(text).profile for text in (two, three, with_witness, without_gateway)]
     assert profiles == [Profile.AVAILABLE, *[Profile.EXCLUSIVE] * 3]
-    assert [member.role for member in read(with_witness).members] == [Role.NODE, Role.WITNESS]
-    assert [member.name for member in read(three).members] == ["node1", "node2", "node3"]
+    assert [member.role for member in parse(with_witness).members] == [Role.NODE, Role.WITNESS]
+    assert [member.name for member in parse(three).members] == ["node1", "node2", "node3"]
 
 
 def test_what_people_wrote_stays_and_what_is_one_servers_own_does_not_travel() -> None:
@@ -130,7 +125,7 @@ def test_who_answers_is_heard_and_who_does_not_is_refused(monkeypatch) -> None:
 
 def test_a_join_that_was_cut_short_can_be_done_again_and_nobody_else_takes_the_name() -> None:
     one = farm_text.first("web", FIRST, VIP, ports("80"), None)
-    config = read(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD))
+    config = parse(farm_text.with_member(farm_text.with_member(one, SECOND), THIRD))
 
     assert newcomer(config, replace(SECOND, number=0), None) == SECOND
     assert newcomer(config, NewMember("node4", 0, "192.0.2.14"), None).number == 3
@@ -161,12 +156,12 @@ def test_servers_come_and_go_and_comments_stay() -> None:
     two = farm_text.without_member(three, "node3")
     moved = farm_text.with_address(two, "node2", "192.0.2.99")
 
-    assert [member.name for member in read(two).members] == ["node1", "node2"]
+    assert [member.name for member in parse(two).members] == ["node1", "node2"]
     voting = three.replace("[farm]\n", '[farm]\nvoters = ["node1", "node2", "node3"]\n')
-    assert read(farm_text.without_member(voting, "node3")).voters == {0, 1}
-    assert read(two).profile is Profile.AVAILABLE
+    assert parse(farm_text.without_member(voting, "node3")).voters == {0, 1}
+    assert parse(two).profile is Profile.AVAILABLE
     assert "# ours\n[metrics]" in two
-    assert [str(member.addresses[0]) for member in read(moved).members] == ["192.0.2.11", "192.0.2.99"]
+    assert [str(member.addresses[0]) for member in parse(moved).members] == ["192.0.2.11", "192.0.2.99"]
     with raises_kind(NO_MEMBER_IN_FILE, name="node3"):
         farm_text.without_member(two, "node3")
 
@@ -177,10 +172,10 @@ def test_an_older_file_keeps_the_servers_of_now() -> None:
     now = farm_text.with_member(farm_text.with_address(one, "node1", "192.0.2.99"), THIRD)
     weighed = older.replace('name = "node2"', 'name = "node2"\nweight = 50')
 
-    back = read(back_to(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
+    back = parse(back_to(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
 
     assert [rule.port for rule in back.rules] == [81]
-    assert back.members == read(now).members
+    assert back.members == parse(now).members
     assert farm_text.with_servers_of(weighed, older) == weighed
 
 
@@ -201,11 +196,11 @@ def test_the_third_vote_makes_two_servers_exclusive() -> None:
     one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
     two = farm_text.with_third_vote(farm_text.with_member(one, SECOND), "etcd://192.0.2.5:2379")
 
-    assert read(two).profile is Profile.EXCLUSIVE
-    assert read(two).third_vote == "etcd://192.0.2.5:2379"
+    assert parse(two).profile is Profile.EXCLUSIVE
+    assert parse(two).third_vote == "etcd://192.0.2.5:2379"
     again = farm_text.with_third_vote(farm_text.with_third_vote(two, "file:/shared"), "")
-    assert read(again).profile is Profile.AVAILABLE
-    assert read(again).third_vote == ""
+    assert parse(again).profile is Profile.AVAILABLE
+    assert parse(again).third_vote == ""
 
 
 def test_a_certificate_is_renewed_for_another_address_another_authority_and_before_its_end(

@@ -5,18 +5,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from ipaddress import ip_address
-from pathlib import Path
 
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.config.farm import reader
 from farmd.config.farm.values import Delivery, Profile
 from farmd.daemon.changes.host_rules import routed_nodes
 from farmd.host.vips import local_routes
 from farmd.joining import farm_text, network
 from farmd.joining.farm_text import NewMember
 from farmd.model.rules import Affinity, Protocol, Rule
+from tests.unit.farms import parse
 from tests.unit.joining.ports import ports
 from tests.unit.namespaces import Namespace
 
@@ -63,10 +62,6 @@ def server() -> Iterator[Server]:
     with Namespace() as here, Namespace() as router:
         here.wire("eth0", router, "port")
         yield Server(here)
-
-
-def parse(text: str):
-    return reader.parse(text, Path("farm.toml"), host_name="node1")
 
 
 @pytest.mark.parametrize("kind", RENTED)

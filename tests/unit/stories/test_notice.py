@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Messages that a mail server or a webhook would lose without a word."""
 
-import asyncio
 import base64
 import socketserver
 import threading
-from collections.abc import Mapping
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 
@@ -21,8 +19,10 @@ STORY = with_sentences({"id": "node1-7", "at": "2026-12-17T03:12:07.000Z", "rows
 
 
 @contextmanager
-def serving(handler):
+def serving(handler, heard=None):
+    """The address of a server for one client. What that sends is added to `heard`."""
     with socketserver.TCPServer(("127.0.0.1", 0), handler) as server:
+        server.heard = [] if heard is None else heard
         thread = threading.Thread(target=server.handle_request, daemon=True)
         thread.start()
         yield server.server_address
@@ -35,16 +35,16 @@ class Mail(socketserver.StreamRequestHandler):
         for line in self.rfile:
             if line.upper().startswith(b"DATA"):
                 self.wfile.write(b"354 go on\r\n")
-                list(iter(self.rfile.readline, b".\r\n"))
+                self.server.heard.extend(iter(self.rfile.readline, b".\r\n"))
             code = b"550" if b"pager" in line else b"221" if line.upper().startswith(b"QUIT") else b"250"
             self.wfile.write(code + b" so be it\r\n")
 
 
 class Hook(BaseHTTPRequestHandler):
     def do_POST(self):
-        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.heard += [self.raw_requestline, self.rfile.read(int(self.headers["Content-Length"]))]
         is_known = self.headers["Authorization"] == f"Basic {base64.b64encode(b'ada:p@ss').decode()}"
-        self.send_response(200 if is_known else 401)
+        self.send_response(204 if self.path.endswith("?key=1") else 200 if is_known else 401)
         self.end_headers()
 
 
@@ -86,53 +86,17 @@ def test_only_a_workflow_of_teams_gets_a_card() -> None:
     assert "shop: web moved." in str(teams["attachments"])
 
 
-async def _take(port_of: asyncio.Future[int], said: list[bytes], answers: Mapping[bytes, bytes]) -> None:
-    """A server that takes lines, and says of each what `answers` has for its first word."""
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(answers.get(b"", b""))
-        body = False
-        while line := await reader.readline():
-            said.append(line)
-            if body and line != b".\r\n":
-                continue
-            word = line.split()[0] if line.split() else line
-            body = word == b"DATA"
-            writer.write(answers.get(word, b""))
-        writer.close()
-
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    port_of.set_result(server.sockets[0].getsockname()[1])
-    async with server:
-        await server.serve_forever()
-
-
-async def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
-    smtp = {b"": b"220 mail\r\n", b"ehlo": b"250 mail\r\n", b"mail": b"250 ok\r\n", b"rcpt": b"250 ok\r\n"}
-    smtp |= {b"data": b"354 go\r\n", b"DATA": b"354 go\r\n", b".": b"250 taken\r\n", b"QUIT": b"221 bye\r\n"}
-    smtp |= {word.upper(): answer for word, answer in smtp.items()}
-
-    mails: list[bytes] = []
-    posts: list[bytes] = []
-    ports = [asyncio.get_running_loop().create_future() for _ in range(2)]
-    tasks = [
-        asyncio.create_task(_take(ports[0], mails, smtp)),
-        asyncio.create_task(_take(ports[1], posts, {b"\r\n": b"HTTP/1.1 204 No Content\r\n\r\n"})),
-    ]
-    mail, web = [await port for port in ports]
-    notify = Notify(
-        mail=("ops@example.com",),
-        smtp=("127.0.0.1", mail),
-        webhooks=("http://127.0.0.1:1/secret", f"http://127.0.0.1:{web}/hook?key=1"),
-    )
-    failed = await asyncio.to_thread(lambda: [str(error) for error in send(notify, "shop", STORY)])
-    for task in tasks:
-        task.cancel()
+def test_mail_and_webhook_say_the_same_and_one_failure_keeps_nobody_from_the_rest() -> None:
+    mails, posts = [], []
+    with serving(Mail, mails) as smtp, serving(Hook, posts) as (host, port):
+        webhooks = ("http://127.0.0.1:1/secret", f"http://{host}:{port}/hook?key=1")
+        notify = Notify(mail=("ops@example.com",), smtp=smtp, webhooks=webhooks)
+        failed = [str(error) for error in send(notify, "shop", STORY)]
 
     assert b"Subject: [shop] web moved\r\n" in mails
     assert b"web moved. Well again.\r\n" in mails
     assert posts[0] == b"POST /hook?key=1 HTTP/1.1\r\n"
-    assert b'"text": "shop: web moved. Well again."' in posts[-1] or len(posts) > 3
+    assert b'"text": "shop: web moved. Well again."' in posts[-1]
     assert len(failed) == 1
     assert "secret" not in failed[0]
 
