@@ -24,7 +24,7 @@ from farmd.base.service_manager import notify_systemd
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
 from farmd.config.farm import reader
-from farmd.config.farm.values import FarmConfig, Member, ServerConfig
+from farmd.config.farm.values import Member, ServerConfig
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.load import ServerLoad
 from farmd.daemon.admin.openid import OpenIdRoutes
@@ -124,9 +124,8 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
-    newest, files, put_aside = load_at_start(
-        arguments.config, as_ordered=arguments.as_ordered
-    )  # From here on, somebody may have edited the files on the disk.
+    newest, files, put_aside = load_at_start(arguments.config, as_ordered=arguments.as_ordered)
+    # From here on, somebody may have edited the files on the disk.
     config = newest.config
     if config.filters:
         refuse_time_namespace()
@@ -142,7 +141,10 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     coordinator = ChangeCoordinator(
         arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults, daemon.heard
     )
-    _add_cluster_parts(daemon, config, coordinator, nodes)
+    daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
+    daemon.add(ServerCertificate(config, daemon.emit))
+    daemon.add(OperationRoutes(config, daemon.launcher))
+    daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
     waits = False
     if arguments.has_left_the_farm:
         daemon.left = config
@@ -175,13 +177,6 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         ConfigurationRoutes(coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view)
     )
     _run(daemon, lambda: clear_host(newest.config))
-
-
-def _add_cluster_parts(daemon: Daemon, config: FarmConfig, coordinator: ChangeCoordinator, nodes: ClusterNodes) -> None:
-    daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
-    daemon.add(ServerCertificate(config, daemon.emit))
-    daemon.add(OperationRoutes(config, daemon.launcher))
-    daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
 
 
 def _daemon(

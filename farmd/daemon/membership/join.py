@@ -129,9 +129,8 @@ class ClusterAdmission(Controller):
 
     async def _reach(self, request: Request, body: ReachBody) -> Operation:
         """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
-        address = body.address
-        await self._call(address)
-        return Operation(accepted=True, text=f"{address} answers")
+        await self._call(body.address)
+        return Operation(accepted=True, text=f"{body.address} answers")
 
     async def _call(self, address: str) -> None:
         await asyncio.to_thread(echo.check, self._own, address, self._port, PORT, secrets.token_bytes(16))
@@ -152,8 +151,7 @@ class ClusterAdmission(Controller):
             config = await asyncio.to_thread(self._coordinator.newest_config)
             invited = self._read()[self._invited(body.secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
-            name, address = body.name, body.address
-            asked = NewMember(name, 0, address, body.is_witness)
+            asked = NewMember(body.name, 0, body.address, body.is_witness)
             new = newcomer(config, asked, replaced)
             await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
             delivery = config.delivery
@@ -219,7 +217,7 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
     if replaced is not None:
         return NewMember(replaced.name, replaced.id, address, replaced.role is Role.WITNESS)
     taken = {member.id for member in config.members}
-    if not (free := set(range(MAX_NODES)) - set(taken)):
+    if not (free := set(range(MAX_NODES)) - taken):
         raise CLUSTER_FULL.error(name=asked.name, most=MAX_NODES)
     return replace(asked, number=min(free))
 

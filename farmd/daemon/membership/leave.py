@@ -165,11 +165,9 @@ class Departure:
     def findings(self) -> Iterator[Finding]:
         """For `status`: what a departure still waits for."""
         if self.is_wanted:
-            name, modules, within_s = (
-                self._config.me.name,
-                sorted(self.movable()),
-                math.ceil(max(self._left_ns(), 0) / 1e9),
-            )
+            name = self._config.me.name
+            modules = sorted(self.movable())
+            within_s = math.ceil(max(self._left_ns(), 0) / 1e9)
             yield SELF_LEAVING(me=name, modules=modules, connections=not modules, within_s=within_s, is_departure=True)
 
     def _left_ns(self) -> int:

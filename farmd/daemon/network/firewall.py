@@ -105,9 +105,8 @@ class FirewallMonitor(Controller):
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes = config, engine, nodes
-        self._closed: frozenset[int] = frozenset()
-        """Ports of the next server that do not answer."""
         self._found: list[_ClosedPort] = []
+        """Ports of the next server that do not answer."""
         self._heard: list[_ClosedPort] = []
         """The closed ports of this server, as the previous server found them."""
         self._refusals: list[_Refusal] = []
@@ -143,11 +142,11 @@ class FirewallMonitor(Controller):
         ring = others_in_turn(self._config, await self._engine.report())
         self._heard = await self._ask(ring[-1]) if ring else []
         closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
+        before = {found["port"] for found in self._found}
         self._found = [_closed_port(ring[0].name, port) for port in closed]
         for port, found in zip(closed, self._found, strict=True):
-            if port not in self._closed:
+            if port not in before:
                 self._emit("port.closed", found["why"], {"member": ring[0].name, "port": port})
-        self._closed = frozenset(closed)
         own = self._config.me.addresses[0]
         by_nat = self._by_nat() if ring and not self._is_probed(self._config.me.id) else ()
         ports = sorted({one.port for one in by_nat if one.address.version == own.version})
@@ -223,25 +222,18 @@ def served_ports(
 
     Nothing listens on a mirror module's standby. But it refuses a connection, where a firewall would drop it.
     """
-    view = report.view
+    if (view := report.view) is None:
+        return []
     mirrored = {module.name for module in config.modules if module.pair and member.name in module.pair.nodes}
-    return sorted(
-        {
-            rule.port
-            for rule in config.rules
-            if rule.protocol is Protocol.TCP
-            and len(rule.ports) == 1
-            and view is not None
-            and not (standby_only and view.weight(rule.group, member.id))
-            and (
-                config.groups[rule.group].name in mirrored
-                or (
-                    view.weight(rule.group, member.id) > 0
-                    and report.hindrance(member.id, rule.group) is Unavailability.NONE
-                )
-            )
-        }
-    )
+
+    def counts(group: int) -> bool:
+        is_mirrored = config.groups[group].name in mirrored
+        if not view.weight(group, member.id):
+            return is_mirrored
+        return not standby_only and (is_mirrored or report.hindrance(member.id, group) is Unavailability.NONE)
+
+    single = (rule for rule in config.rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1)
+    return sorted({rule.port for rule in single if counts(rule.group)})
 
 
 async def _is_dropped(member: Member, port: int) -> bool:

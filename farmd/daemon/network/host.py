@@ -10,12 +10,12 @@ buckets over.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.cluster.engine.calls import AnnounceVips, SetHost
@@ -56,9 +56,6 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import SILENT
 from farmd.model.rules import Rule
 from farmd.model.unavailability import Unavailability
-
-if TYPE_CHECKING:
-    import socket
 
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""

@@ -57,18 +57,14 @@ class ListenerMemory:
 
     def forget(self, rules: Collection[Rule]) -> None:
         """Forget `rules`: NAT now leads their clients to a service, so they need no listener."""
-        led = {_name(rule) for rule in rules} & self._known
-        for rule in self._rules:
-            if _name(rule) in led:
-                self._set_listened(rule.index, False)
-        self._keep(self._known - led)
+        self._keep(self._known - {_name(rule) for rule in rules})
 
     def _keep(self, known: set[str]) -> None:
         if known == self._known:
             return
         for rule in self._rules:
-            if _name(rule) in known - self._known:
-                self._set_listened(rule.index, True)
+            if _name(rule) in known ^ self._known:
+                self._set_listened(rule.index, _name(rule) in known)
         self._known = known
         self._file.try_write(sorted(known))  # The filter knows anyway; the file matters only after a reboot.
 

@@ -219,8 +219,7 @@ class EngineSupervisor(EngineClient):
             voter_set = VoterSet(NO_BALLOT, (self._config.voters,)) if known is None else read_voter_set(known)
             if serves and voter_set.quorum({me.id, *report.heard}):
                 raise QUORUM_IS_THERE.error(me=me.name)
-            ballots = [voter_set.since]
-            latest = max(ballots if report.view is None else [*ballots, report.view.ballot])
+            latest = voter_set.since if report.view is None else max(voter_set.since, report.view.ballot)
             with writing(self._config.state_dir, "Make room on its disk"):
                 try:
                     await asyncio.to_thread(VoterDisk(self._config.state_dir / "registers").raise_ballots)
@@ -271,7 +270,8 @@ class EngineSupervisor(EngineClient):
                 if not self._maps_are_new:
                     if await self._renew(link, answer.version):
                         return False
-                    await self._instruct(link)
+                    await self.offer(link)
+                    await self._send_places(link)
                     return True
                 reason = "the filter's maps are new"
                 if await self._hand_over(link):
@@ -302,10 +302,6 @@ class EngineSupervisor(EngineClient):
         """Have the engine announce the VIPs at another virtual MAC."""
         self._config = replace(self._config, virtual_mac=virtual_mac)
         await self._send_places(await self._running())
-
-    async def _instruct(self, link: Line) -> None:
-        await self.offer(link)
-        await self._send_places(link)
 
     async def _send_places(self, link: Line) -> None:
         if self._config.filters:
