@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 
@@ -30,6 +31,17 @@ class HurriedLoop(asyncio.SelectorEventLoop):
     def stand_still(self, seconds: float) -> None:
         """As `time.sleep` in another loop: time passes, and no timer fires."""
         self._now_s += seconds
+
+
+def in_hurried_loop(coroutine):
+    """Decorate an `async def` test or helper, so that a plain call runs it in a `HurriedLoop`."""
+
+    @wraps(coroutine)
+    def run(*arguments, **named):
+        with asyncio.Runner(loop_factory=HurriedLoop) as runner:
+            return runner.run(coroutine(*arguments, **named))
+
+    return run
 
 
 def turn_with_the_loop(monkeypatch):

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,10 +28,10 @@ def test_a_read_only_folder_is_not_called_full(
 
 
 @pytest.mark.parametrize("free_blocks", [0, 1 << 20])
-def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest.MonkeyPatch, free_blocks: int) -> None:
+async def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest.MonkeyPatch, free_blocks: int) -> None:
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_flag=0, f_bavail=free_blocks, f_frsize=4096))
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
-    text = asyncio.run(backend.drain("node2", force=True, reason=None))["text"]
+    text = (await backend.drain("node2", force=True, reason=None))["text"]
     assert text.startswith("node2 takes no new clients")
     assert ("a restart of all servers may undo this command" in text) == (free_blocks == 0)

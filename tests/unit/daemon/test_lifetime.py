@@ -79,6 +79,12 @@ def test_a_file_that_was_cut_off_takes_no_server_out_of_its_farm(tmp_path: Path)
 PEERS = ("10.77.0.12", "10.77.0.13")
 
 
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    """The farm.toml of three nodes."""
+    return write_farm(tmp_path, peers=PEERS)
+
+
 def without(path: Path, *numbers: int) -> None:
     """Write the farm.toml at `path` without these members, as a template does that knows some hosts only."""
     gone = [f"number = {number}\n" for number in numbers]
@@ -86,8 +92,7 @@ def without(path: Path, *numbers: int) -> None:
     path.write_text("[[member]]".join(part for part in parts if not any(line in part for line in gone)))
 
 
-def test_a_reload_throws_out_nobody_who_is_there(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_reload_throws_out_nobody_who_is_there(path: Path) -> None:
     known = KeyedConfig.load(path)
     states = {0: MemberState.UP, 1: MemberState.UP, 2: MemberState.UP}
 
@@ -239,16 +244,14 @@ def test_a_reload_gives_new_engines_no_untested_port(tmp_path: Path) -> None:
             farm.check(both, there)
 
 
-def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_reload_does_not_bring_a_node_back_that_is_just_leaving(path: Path) -> None:
     daemon: Any = server.Daemon(KeyedConfig.load(path).config.server, path, SimpleNamespace())
     daemon.farm = SimpleNamespace(is_leaving=True)
     daemon.start_again()
     assert not daemon.has_successor
 
 
-def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_reload_takes_no_interface_that_this_server_lacks(path: Path) -> None:
     known = KeyedConfig.load(path)
     farm = reloader_of(known)
     text = path.read_text().replace("interfaces = [", 'interfaces = ["eth99", ')
@@ -262,8 +265,9 @@ def test_a_reload_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> N
     farm.check(KeyedConfig.load(path), {0: 0})  # It is gone since: that keeps nobody from changing something else.
 
 
-def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_under_connections(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_under_connections(
+    path: Path, tmp_path: Path
+) -> None:
     known, text = KeyedConfig.load(path), path.read_text()
     farm = reloader_of(known)
     path.write_text(text.replace('name = "node1"', 'name = "node2"', 1))
@@ -280,8 +284,7 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
     farm.check(elsewhere, {0: 0})  # Nobody serves before it, either.
 
 
-def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(path: Path) -> None:
     known = KeyedConfig.load(path)
     farm = reloader_of(known)
     path.write_text(path.read_text().replace("number = 2\n", 'number = 2\nrole = "witness"\n'))
@@ -293,8 +296,7 @@ def test_a_reload_makes_no_other_node_a_witness_that_may_have_connections(tmp_pa
     farm.check(edited, {0: 1, 1: 1}, farms.view())
 
 
-def test_a_server_objects_to_an_address_that_it_does_not_have(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_server_objects_to_an_address_that_it_does_not_have(path: Path) -> None:
     known = KeyedConfig.load(path)
     farm = reloader_of(known)
     path.write_text(path.read_text().replace(f'"{known.config.me.addresses[0]}"', '"10.77.0.31"'))
@@ -318,8 +320,7 @@ def test_a_reload_takes_no_key_that_cuts_this_node_off(tmp_path: Path) -> None:
         farm._configs.newest = step
 
 
-def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_into_force(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_into_force(path: Path) -> None:
     folder.note_used(KeyedConfig.load(path).config)
     text = path.read_text()
     without(path, 2)
@@ -332,8 +333,7 @@ def test_a_start_takes_an_applied_removal_that_a_power_cut_has_kept_from_coming_
     assert (len(newest.config.members), told) == (2, "")
 
 
-def test_the_event_after_a_typo_ends_its_question_with_one_mark(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_the_event_after_a_typo_ends_its_question_with_one_mark(path: Path) -> None:
     folder.note_used(KeyedConfig.load(path).config)
     path.write_text(path.read_text().replace("[farm]\n", '[farm]\ngatewya = "192.0.2.1"\n'))
 
@@ -342,8 +342,7 @@ def test_the_event_after_a_typo_ends_its_question_with_one_mark(tmp_path: Path) 
     assert 'Did you mean "gateway"? farmd has restored' in told
 
 
-def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Path) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
+def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(path: Path) -> None:
     before = KeyedConfig.load(path)
     folder.note_used(before.config)
     path.write_text(path.read_text().replace('name = "node3"', 'name = "node3"\nrole = "witness"'))
@@ -356,9 +355,8 @@ def test_a_restart_makes_no_witness_by_an_edit_that_was_not_applied(tmp_path: Pa
 
 @pytest.mark.parametrize(("numbers", "names"), [((1, 2), "node2 and node3"), ((2,), "node3")])
 def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
-    tmp_path: Path, numbers: tuple[int, ...], names: str
+    path: Path, numbers: tuple[int, ...], names: str
 ) -> None:
-    path = write_farm(tmp_path, peers=PEERS)
     before = KeyedConfig.load(path)
     folder.note_used(before.config)
     without(path, *numbers)
@@ -386,7 +384,7 @@ def test_only_a_daemon_with_an_engine_says_that_it_serves_on(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("keys", ["mirror-keys", "keys of a person"])
-def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_path: Path, keys: str) -> None:
+async def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_path: Path, keys: str) -> None:
     places = ("192.0.2.1:7800", "192.0.2.2:7800")
     mirror = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), *places, keys=f"{tmp_path}/{keys}/node-1")
     save(tmp_path / "mirrors/db", mirror)
@@ -394,7 +392,7 @@ def test_a_server_without_a_farm_is_not_healthy_while_it_has_a_modules_data(tmp_
         ServerConfig("node1", tmp_path / "api", tmp_path), Mirrors(tmp_path / "mirrors", Mock(), Mock())
     )
 
-    problems = asyncio.run(lost.show()).problems
+    problems = (await lost.show()).problems
 
     assert [one["severity"] for one in problems] == (["error"] if keys == "mirror-keys" else [])
 

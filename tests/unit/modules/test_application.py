@@ -113,7 +113,7 @@ def test_a_database_that_does_nothing_is_not_waited_for(
     assert units == [*(((unit, 20.0),) * tries), (unit, "killed"), (unit, "started")]
 
 
-def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """A package of SafeKit names its service in a check."""
     found: dict[str, tuple[dict[str, str], str]] = {}
 
@@ -123,7 +123,7 @@ def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(systemd, "override", override)
     checks = tuple(replace(one, family="proc") for one in service_checks(["mariadb"]))
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("cache",), checks=checks)
-    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).prepare())
+    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).prepare()
     assert found == dict.fromkeys(
         ("cache", "mariadb"), ({"Restart": "no"}, "farm-mirror@db.service farm-engine.service")
     )
@@ -193,12 +193,12 @@ def test_an_application_ends_also_without_farmd(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.parametrize(("is_package", "killed"), [(True, ["mariadb", "app"]), (False, [])])
-def test_services_of_a_package_are_killed_when_their_files_are_gone(
+async def test_services_of_a_package_are_killed_when_their_files_are_gone(
     units: list[tuple[str, object]], *, is_package: bool, killed: list[str]
 ) -> None:
     """Its scripts would ask them to end, and wait for ever. What it only watches is left alone."""
     watched = tuple(replace(check, family="proc") for check in service_checks(["docker"]))
     named = {"SERVICES": "mariadb, app"}
     config = ModuleConfig("db", Path(), checks=watched, environment=named, strict_scripts=not is_package)
-    asyncio.run(ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).abandon())
+    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).abandon()
     assert units == [(unit, "killed") for unit in killed]

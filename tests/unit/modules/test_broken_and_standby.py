@@ -17,8 +17,8 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
-from tests.unit.cluster.engine.test_process import until
 from tests.unit.modules.test_supervisor import Units, end, rest
+from tests.unit.waiting import until
 
 BROKEN = 'services = ["web"]\n[[check]]\nscript = "ask"\narguments = "d\'Arc"\naction = "{}"\n'
 RUNNING = memory.ModuleMemory(boot=boot_id(), wanted=True, settled=True, services=("web",))

@@ -17,6 +17,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.supervisor import ModuleSupervisor
+from tests.unit.waiting import until
 
 pytestmark = pytest.mark.root
 
@@ -72,12 +73,6 @@ def bench(tmp_path, monkeypatch):
         group.remove()
 
 
-async def until(condition) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
 async def stop(supervisor: ModuleSupervisor) -> None:
     supervisor.command("stop")
     await until(lambda: not supervisor.machine.runs and supervisor.machine.busy is None)
@@ -103,15 +98,12 @@ async def test_debians_agents_are_started_watched_restarted_and_stopped(bench: B
     assert not state.exists()
 
 
-def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Bench) -> None:
-    async def story() -> None:
-        for word, more in (("old", ""), ("old", 'interval = "1m"'), ("new", "")):
-            async with bench.farmd(own("a"), own("b", f'word = "{word}"', more)) as supervisor:
-                await until(lambda: supervisor.serving)
-                will = supervisor.last_will()
-        await asyncio.to_thread(subprocess.run, ["sh", "-c", will], check=True)
-
-    asyncio.run(story())
+async def test_agents_keep_their_order_and_are_stopped_as_they_were_started(bench: Bench) -> None:
+    for word, more in (("old", ""), ("old", 'interval = "1m"'), ("new", "")):
+        async with bench.farmd(own("a"), own("b", f'word = "{word}"', more)) as supervisor:
+            await until(lambda: supervisor.serving)
+            will = supervisor.last_will()
+    await asyncio.to_thread(subprocess.run, ["sh", "-c", will], check=True)
     once = ["start shop-a", "start shop-b {0}", "stop shop-b {0}", "stop shop-a"]
     assert bench.calls() == [line.format(word) for word in ("old", "new") for line in once]
     start, monitor = ((bench.run / f"environment-{one}").read_text().splitlines() for one in ("start", "monitor"))
@@ -146,17 +138,14 @@ async def test_a_daemon_outlives_its_start_and_is_killed_if_its_stop_fails(bench
     assert bench.calls()[2:] == ["stop shop-b", "stop shop-a", "stop shop-b"]
 
 
-def test_only_the_agent_sees_a_secret(bench: Bench) -> None:
+async def test_only_the_agent_sees_a_secret(bench: Bench) -> None:
     (file := bench.folder / "password").write_bytes(b"\xef\xbb\xbfhun$ter '2\r\n")
     say = 'echo \\"it is $OCF_RESKEY_word\\"'
     parameters = f'on_start = "{say}; cat /proc/[0-9]*/cmdline >$HA_RSCTMP/argv", on_monitor = "{say}; exit 1"'
 
-    async def story() -> str:
-        async with bench.farmd(own("a", parameters, f'action = "stop"\nsecret_files.word = "{file}"')) as supervisor:
-            await until(lambda: bench.told("module.stopped") and supervisor.machine.busy is None)
-            return "".join(log.read_text() for log in supervisor.scripts.logs.iterdir())
-
-    logs = asyncio.run(story())
+    async with bench.farmd(own("a", parameters, f'action = "stop"\nsecret_files.word = "{file}"')) as supervisor:
+        await until(lambda: bench.told("module.stopped") and supervisor.machine.busy is None)
+        logs = "".join(log.read_text() for log in supervisor.scripts.logs.iterdir())
     assert bench.calls()[0] == "start shop-a hun$ter '2"
     assert "it is ***" in logs
     assert bench.told("module.stopped")[0].endswith("it is ***")

@@ -128,6 +128,12 @@ class Job:
     async def _stop_strays(self, but: object) -> None:
         self.cleared += 1
 
+    def started(self) -> Job:
+        """Start the module, which then waits to be chosen."""
+        self.machine.start()
+        self.machine.finished("", 0.0)
+        return self
+
     def poll(self) -> set[NodeId]:
         """One look of node1; who has the job's clients then."""
         view = replace(farms.view(nodes(0, 1, 2)), weights=(weights_table(self.weights),))
@@ -140,9 +146,7 @@ class Job:
 
 def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     """1. The owner is told to stop. 2. Its job needs a minute to end. 3. Another node starts one beside it."""
-    job = Job()
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job().started()
     assert job.poll() == {NodeId(0)}
     assert job.machine.busy is not None
     job.machine.finished("", 0.0)
@@ -158,9 +162,7 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
 
 
 def test_a_failback_ends_the_job_before_the_better_node_gets_it() -> None:
-    job = Job()
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job().started()
     job.poll()
     job.machine.finished("", 0.0)
     job.weights[NodeId(0)] = STEP_DOWN
@@ -173,9 +175,7 @@ def test_a_failback_ends_the_job_before_the_better_node_gets_it() -> None:
 
 
 def test_a_better_node_asks_the_owner_to_step_down_and_does_not_start_yet() -> None:
-    job = Job(priorities={"node1": 150}, failback=True)
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job(priorities={"node1": 150}, failback=True).started()
     job.weights[NodeId(1)] = 100
     assert job.poll() == {NodeId(1)}
     assert (job.weights[NodeId(1)], job.machine.runs) == (STEP_DOWN, False)
@@ -187,9 +187,7 @@ def test_a_node_of_priority_0_is_never_chosen() -> None:
 
 
 def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_rest_is_over() -> None:
-    job = Job()
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job().started()
     job.poll()
     job.machine.finished("no process", 0.0, is_lack=True)
     for _ in range(4):
@@ -203,9 +201,7 @@ def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_re
 
 
 def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: Path) -> None:
-    job = Job(tmp_path)
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job(tmp_path).started()
     for _ in range(2):
         job.poll()
     assert (tmp_path / "light" / "job").read_text() == "end it"
@@ -218,16 +214,12 @@ def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: P
 
 def test_a_job_is_claimed_before_it_is_well() -> None:
     """1. It needs a minute to start. 2. Meanwhile the first node comes back, and would start it, too."""
-    job = Job()
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job().started()
     assert job.poll() == {NodeId(0)}
 
 
 def test_a_job_that_systemd_has_started_ends_where_another_node_runs_it() -> None:
-    job = Job()
-    job.machine.start()
-    job.machine.finished("", 0.0)
+    job = Job().started()
     job.weights[NodeId(1)] = 100
     assert job.poll() == {NodeId(1)}
     assert job.cleared == 1
@@ -291,7 +283,7 @@ def test_that_would_be_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     assert max(most_at_once(seed) for seed in range(300)) > 1
 
 
-def test_modules_that_look_in_the_same_moment_ask_the_engine_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_modules_that_look_in_the_same_moment_ask_the_engine_once(monkeypatch: pytest.MonkeyPatch) -> None:
     config = farms.config()
     configs: Any = SimpleNamespace(current=SimpleNamespace(config=config))
     reports = [farms.report(farms.view()), farms.report(farms.view(nodes(0)))]
@@ -299,7 +291,5 @@ def test_modules_that_look_in_the_same_moment_ask_the_engine_once(monkeypatch: p
     monkeypatch.setattr(EngineSupervisor, "report", lambda _: asyncio.sleep(0, next(left)))
     engine = EngineSupervisor(configs, config, lambda _: None, lambda *_: None, PlainProcesses())
 
-    async def look() -> list[Any]:
-        return [*await asyncio.gather(*(engine.glance() for _ in range(3))), await engine.glance()]
-
-    assert asyncio.run(look()) == [*reports[:1] * 3, reports[1]]
+    seen = [*await asyncio.gather(*(engine.glance() for _ in range(3))), await engine.glance()]
+    assert seen == [*reports[:1] * 3, reports[1]]

@@ -19,7 +19,6 @@ import pytest
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig, ModuleMode, OtherModule, PairConfig
 from farmd.daemon.modules import manager
@@ -27,9 +26,7 @@ from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.remote_resources import RemoteResources
 from farmd.daemon.modules.status import data_of, decisions
-from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import EventLog
-from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.host import systemd
 from farmd.host.systemd import UnitState
 from farmd.model.answers import DecisionData
@@ -42,8 +39,9 @@ from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
 from tests.unit import farms
-from tests.unit.cluster.engine.test_process import until
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.findings.worded import module_problems
+from tests.unit.waiting import until
 
 
 class Units:
@@ -71,6 +69,11 @@ class Units:
 
     async def override(self, unit: str, settings: object, after: str = "") -> None:
         pass
+
+
+@pytest.fixture
+def units(monkeypatch: pytest.MonkeyPatch) -> Units:
+    return Units(monkeypatch)
 
 
 @pytest.fixture
@@ -105,7 +108,7 @@ async def end(supervisor: ModuleSupervisor) -> None:
 
 
 async def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     units = Units(monkeypatch, "cache")  # nginx has ended.
     memory.save(tmp_path, ModuleMemory(boot=boot_id(), wanted=False, trouble="the disk is full"))
@@ -117,28 +120,20 @@ async def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(
     assert units.running == set()
 
 
-def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+async def test_farmd_does_not_say_that_an_application_runs_which_has_ended_meanwhile(
+    units, make, tmp_path: Path
 ) -> None:
-    units = Units(monkeypatch)
-
-    async def story() -> None:
-        for _ in range(2):
-            supervisor = make('services = ["nginx"]')
-            await supervisor.begin()
-            await end(supervisor)
-            units.running.clear()
-
-    asyncio.run(story())
+    for _ in range(2):
+        supervisor = make('services = ["nginx"]')
+        await supervisor.begin()
+        await end(supervisor)
+        units.running.clear()
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100) if one["type"] == "module.adopted"]
     assert told == ["is left as it is, and its checks go on"]
 
 
-async def test_another_service_takes_the_place_of_the_one_before(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_another_service_takes_the_place_of_the_one_before(units, make) -> None:
     """Else both want one port, and farmd restarts the new one until it gives up."""
-    units = Units(monkeypatch)
 
     for services in ('["cache", "nginx"]', '["cache", "apache2"]'):
         supervisor = make(f"services = {services}")
@@ -149,9 +144,8 @@ async def test_another_service_takes_the_place_of_the_one_before(
 
 @pytest.mark.parametrize(("trouble", "runs"), [("stopped: start of httpd failed", True), ("", False)])
 async def test_a_corrected_module_starts_unless_a_person_has_stopped_it(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, trouble: str, runs: bool
+    units, make, tmp_path: Path, trouble: str, runs: bool
 ) -> None:
-    units = Units(monkeypatch)
     stopped = ModuleMemory(boot=boot_id(), wanted=False, rests=True, configured="the version before")
     memory.save(tmp_path, replace(stopped, trouble=trouble))
 
@@ -168,8 +162,8 @@ MODES = {"farm": "", "light": 'mode = "light"', "mirror": 'mode = "mirror"\nnode
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("was", ["running", "rebooted", "stopped"])
-def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
+async def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
+    make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, mode: str, was: str
 ) -> None:
     units, script, ran = Units(monkeypatch), tmp_path / "web" / "bin" / "config", list[str]()
     script.parent.mkdir()
@@ -187,33 +181,30 @@ def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_before(
         await rest(supervisor)
         return supervisor
 
-    async def story() -> None:
-        supervisor = await begin("good")
-        if was == "stopped":
-            supervisor.command("stop")
-        await end(supervisor)
-        if was == "rebooted":
-            units.running.clear()
-            memory.save(tmp_path, replace(memory.load(tmp_path), boot="the boot before"))
-
-        supervisor = await begin("bad")
-        assert data_of(supervisor, [])["trouble"].startswith("is not configured: ")
-        assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was == "running"] * 3
-        await end(supervisor)
-
-        supervisor = await begin("good")
-        assert data_of(supervisor, [])["trouble"] == ""
-        assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was != "stopped"] * 3
-        await end(supervisor)
-
     monkeypatch.setattr(ScriptRunner, "run", run)
-    asyncio.run(story())
+    supervisor = await begin("good")
+    if was == "stopped":
+        supervisor.command("stop")
+    await end(supervisor)
+    if was == "rebooted":
+        units.running.clear()
+        memory.save(tmp_path, replace(memory.load(tmp_path), boot="the boot before"))
+
+    supervisor = await begin("bad")
+    assert data_of(supervisor, [])["trouble"].startswith("is not configured: ")
+    assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was == "running"] * 3
+    await end(supervisor)
+
+    supervisor = await begin("good")
+    assert data_of(supervisor, [])["trouble"] == ""
+    assert [supervisor.machine.wanted, supervisor.machine.runs, "db" in units.running] == [was != "stopped"] * 3
+    await end(supervisor)
     assert ran == ["good", "bad", "good"]  # The failed script may have done half of its work.
 
 
 @pytest.mark.parametrize("running", [(), ("db",)])
 async def test_farmd_remembers_in_which_boot_the_application_ran_here(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
+    make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, running: tuple[str, ...]
 ) -> None:
     Units(monkeypatch, *running)
     monkeypatch.setattr("farmd.base.files.writer._PATIENCE_S", 60)  # The file is read back at once.
@@ -229,9 +220,8 @@ async def test_farmd_remembers_in_which_boot_the_application_ran_here(
 
 
 async def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+    units, make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Units(monkeypatch)
     times = iter(["09:00", "10:00", "11:00", "12:00"])
     monkeypatch.setattr("farmd.modules.supervisor.utc_text", lambda: next(times))
     seen = []
@@ -247,13 +237,8 @@ async def test_a_restart_of_farmd_does_not_change_since_when_a_module_runs(
 
 @pytest.mark.parametrize(("command", "state"), [("stop", ModuleState.STOP), ("start", ModuleState.UP)])
 async def test_a_command_counts_while_the_module_waits_after_a_boot(
-    make: Callable[[str], ModuleSupervisor],
-    monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
-    command: str,
-    state: ModuleState,
+    units, make, tmp_path: Path, command: str, state: ModuleState
 ) -> None:
-    units = Units(monkeypatch)
     memory.save(tmp_path, ModuleMemory(boot="the one before", wanted=True, rests=True))
 
     supervisor = make('services = ["nginx"]\nboot_delay = "1h"')
@@ -267,10 +252,9 @@ async def test_a_command_counts_while_the_module_waits_after_a_boot(
 
 
 async def test_a_file_that_only_scripts_may_read_hinders_nothing(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    units, make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Scripts are started with all rights, and farmd itself has few."""
-    Units(monkeypatch)
     (tmp_path / "web" / "password").touch()
 
     def read_bytes(path: Path) -> bytes:
@@ -284,7 +268,7 @@ async def test_a_file_that_only_scripts_may_read_hinders_nothing(
     assert supervisor.machine.state is ModuleState.UP
 
 
-def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(manager, "_AGAIN_S", 0.0)
     tries = [ValueError("a fault"), FarmError("systemd", "it is busy", "Wait"), None]
     supervisor = cast(
@@ -299,13 +283,13 @@ def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatch: pyt
             raise error
 
     host = cast(ModuleManager, SimpleNamespace(_emit_about=lambda name, kind, text, **_: told.append(text)))
-    asyncio.run(ModuleManager._insist(host, supervisor, begin))
+    await ModuleManager._insist(host, supervisor, begin)
     assert (tries, len(told), supervisor.wait_reason) == ([], 2, "")
     assert ["a fault" in text for text in obstacles] == [False, True, False]
 
 
 def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """First a script's log cannot be made; then no process can be started, either."""
     units = Units(monkeypatch, "nginx")
@@ -335,9 +319,7 @@ def test_an_application_is_stopped_also_where_the_disk_takes_no_new_file(
     assert units.running == set()
 
 
-async def test_what_a_restart_starts_without_its_files_is_killed(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_a_restart_starts_without_its_files_is_killed(make, monkeypatch: pytest.MonkeyPatch) -> None:
     """A virtual machine without its disk does not go by its power button."""
     units, hung = Units(monkeypatch), list[str]()
 
@@ -363,12 +345,10 @@ async def test_what_a_restart_starts_without_its_files_is_killed(
     assert (units.running, hung) == (set(), [])
 
 
-def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+async def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
+    units, make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Units(monkeypatch)
-
-    async def story() -> None:
+    async with asyncio.timeout(20):
         supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
         await supervisor.begin()
         supervisor.allow(True, at_once=False)
@@ -391,14 +371,11 @@ def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
         await end(supervisor)
         assert supervisor.waits_for.why == ""
 
-    asyncio.run(asyncio.wait_for(story(), 20))
-
 
 async def test_an_application_that_loses_its_files_during_an_orderly_stop_is_killed_once(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+    units, make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it may take minutes to end, and nobody serves meanwhile."""
-    Units(monkeypatch)
 
     supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["vm"]')
     await supervisor.begin()
@@ -421,7 +398,7 @@ async def test_an_application_that_loses_its_files_during_an_orderly_stop_is_kil
 
 
 async def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+    make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     units, killed = Units(monkeypatch), list[str]()
 
@@ -442,7 +419,7 @@ async def test_what_a_person_has_started_since_a_forced_stop_is_not_killed(
     assert killed == []
 
 
-def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[str], ModuleSupervisor]) -> None:
+def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make) -> None:
     """It says that the application is down, as that was stopped. The next one would be restarted at once."""
     config = make('[[check]]\nscript = "watch"').config
     (check,) = config.checks
@@ -455,37 +432,29 @@ def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make: Callable[[
     assert checks.states() == {"custom.queue": ResourceState.DOWN}
 
 
-def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+async def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
+    units, make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    units = Units(monkeypatch)
-
     async def refuse(unit: str, timeout_s: float | None = None) -> None:
         raise FarmError(unit, "it does not start", "")
 
-    async def story() -> None:
-        supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
-        await supervisor.begin()
-        await rest(supervisor)
-        supervisor.checks.set("custom.a", ResourceState.DOWN)
-        await rest(supervisor)
-        monkeypatch.setattr(systemd, "start", refuse)
-        supervisor.checks.set("custom.a", ResourceState.UP)
-        await rest(supervisor)
-        monkeypatch.setattr(systemd, "start", units.start)
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
+    await supervisor.begin()
+    await rest(supervisor)
+    supervisor.checks.set("custom.a", ResourceState.DOWN)
+    await rest(supervisor)
+    monkeypatch.setattr(systemd, "start", refuse)
+    supervisor.checks.set("custom.a", ResourceState.UP)
+    await rest(supervisor)
+    monkeypatch.setattr(systemd, "start", units.start)
+    await end(supervisor)
     waits, fails = decided(tmp_path)[:2]
     assert (waits["action"], waits["rule"], waits["resources"]) == ("wait", "x", {"custom.a": "down"})
     assert (fails["action"], fails["rule"], fails["resources"]) == ("stopstart", "", {})
     assert fails["cause"] == "db does not start"
 
 
-def test_what_a_module_waits_for_is_told_as_it_is(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    Units(monkeypatch)
+async def test_what_a_module_waits_for_is_told_as_it_is(units, make) -> None:
     states = iter(["UP (Transient)"] * 5 + ["STOP (NotReady)"])
     last = ""
 
@@ -494,24 +463,17 @@ def test_what_a_module_waits_for_is_told_as_it_is(
         last = next(states, last)
         return OtherModule(last)
 
-    async def story() -> None:
-        supervisor = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')
-        supervisor.checks._outside = replace(supervisor.checks._outside, module_state=state)
-        await supervisor.begin()
-        async with asyncio.timeout(10):
-            while supervisor.waits_for.why != "module db is STOP (NotReady)":  # noqa: ASYNC110 - see `until` in test_checks
-                await asyncio.sleep(0.01)
-        await end(supervisor)
-
-    asyncio.run(story())
+    supervisor = make('services = ["web"]\n[[check]]\nmodule = "db"\ninterval = "100ms"')
+    supervisor.checks._outside = replace(supervisor.checks._outside, module_state=state)
+    await supervisor.begin()
+    await until(lambda: supervisor.waits_for.why == "module db is STOP (NotReady)")
+    await end(supervisor)
 
 
 @pytest.mark.parametrize("is_ready", [True, False])
 async def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_ready: bool
+    units, make, tmp_path: Path, is_ready: bool
 ) -> None:
-    units = Units(monkeypatch)
-
     supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """)
     supervisor.placement.hand_over = lambda: is_ready
     await supervisor.begin()
@@ -541,15 +503,9 @@ def test_rules_see_the_other_node() -> None:
             raise answer
         return answer
 
-    async def report() -> EngineReport:
-        return next(reports)
-
-    far = RemoteResources(
-        farms.config(),
-        cast(ModuleSupervisor, SimpleNamespace(config=module)),
-        cast(EngineSupervisor, SimpleNamespace(report=report)),
-        cast(ClusterNodes, SimpleNamespace(call=call)),
-    )
+    engine = FakeEngine()
+    engine.report.side_effect = reports
+    far = RemoteResources(farms.config(), SimpleNamespace(config=module), engine, SimpleNamespace(call=call))
     known = {
         "remote.custom.a": ResourceState.UNKNOWN,
         "remote.tcp.web": ResourceState.DOWN,
@@ -560,7 +516,7 @@ def test_rules_see_the_other_node() -> None:
     assert asyncio.run(far.states()) == known | lost
 
 
-def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupervisor], tmp_path: Path) -> None:
+def test_a_standby_says_once_what_it_has_become(make, tmp_path: Path) -> None:
     supervisor, others = make('services = ["nginx"]'), MagicMock()
     supervisor.placement, supervisor.has_begun = others, True
     catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
@@ -571,9 +527,7 @@ def test_a_standby_says_once_what_it_has_become(make: Callable[[str], ModuleSupe
     assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
 
 
-async def test_the_fence_asks_again_if_systemd_has_failed(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_fence_asks_again_if_systemd_has_failed(make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Behind a balancer the kernel knows a database only by its control group."""
     show = AsyncMock(side_effect=[FarmError("systemd", "no answer", "Wait"), MagicMock(cgroup=""), AssertionError])
     monkeypatch.setattr(systemd, "show", show)
@@ -585,11 +539,8 @@ async def test_the_fence_asks_again_if_systemd_has_failed(
     assert show.call_count == 2
 
 
-async def test_the_fence_knows_farmd_and_when_a_database_starts(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_fence_knows_farmd_and_when_a_database_starts(units, make) -> None:
     """A database gets its buckets only when it is well. Until then its own server's programs must reach it without."""
-    Units(monkeypatch)
 
     supervisor = make('mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\nservices = ["db"]')
     farm = farms.config()
@@ -604,9 +555,7 @@ async def test_the_fence_knows_farmd_and_when_a_database_starts(
     supervisor.allow(True, at_once=False)
     assert (await fence.programs()).starting == {1}
     await rest(supervisor)
-    async with asyncio.timeout(20):
-        while not supervisor.serving:  # noqa: ASYNC110 - its check looks
-            await asyncio.sleep(0.01)
+    await until(lambda: supervisor.serving)
     assert not (await fence.programs()).starting
 
     supervisor.allow(False, at_once=False)
@@ -620,13 +569,8 @@ async def test_the_fence_knows_farmd_and_when_a_database_starts(
     [(OSError(errno.EAGAIN, "fork"), False), (OSError(errno.EMFILE, "pipe"), False), (OSError(errno.EIO, "I/O"), True)],
 )
 async def test_starts_that_a_lack_prevents_do_not_count(
-    make: Callable[[str], ModuleSupervisor],
-    monkeypatch: pytest.MonkeyPatch,
-    tmp_path: Path,
-    error: OSError,
-    gives_up: bool,
+    units, make, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, error: OSError, gives_up: bool
 ) -> None:
-    Units(monkeypatch)
     (tmp_path / "web" / "bin").mkdir()
     (tmp_path / "web" / "bin" / "start_both").touch(0o755)
     run = AsyncMock(side_effect=[*[error] * 8, ScriptEnd("start_both", 0, 0.0, tmp_path)])
@@ -636,7 +580,7 @@ async def test_starts_that_a_lack_prevents_do_not_count(
     supervisor = make('services = ["nginx"]')
     supervisor.placement.hand_over = hand_over = MagicMock(return_value=False)
     await supervisor.begin()
-    assert await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
+    await until(lambda: supervisor.machine.gave_up or supervisor.machine.serves)
     assert supervisor.machine.gave_up is gives_up
     assert supervisor.machine.loops.count(time.monotonic()) == (3 if gives_up else 0)
     assert hand_over.called is not gives_up
@@ -660,7 +604,7 @@ async def cache_is(supervisor: ModuleSupervisor, state: ResourceState) -> None:
 @pytest.mark.parametrize("more", ["", 'when = "before"\naction = "wait"'], ids=["restart", "wait"])
 @pytest.mark.parametrize("is_standby", [False, True])
 async def test_a_new_check_is_only_reported_until_it_has_passed_once(
-    make: Callable[[str], ModuleSupervisor],
+    make,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     first: str,
@@ -694,7 +638,7 @@ async def test_a_new_check_is_only_reported_until_it_has_passed_once(
 
 
 async def test_a_slow_application_gets_through_its_start_if_no_other_node_can_run_it(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+    make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Slow(ModuleProbe):
         def __init__(self, *_: object) -> None:
@@ -718,15 +662,13 @@ async def test_a_slow_application_gets_through_its_start_if_no_other_node_can_ru
 
 
 @pytest.mark.parametrize("takeover", ["auto", "manual"])
-async def test_the_api_says_whether_a_takeover_needs_a_person(
-    make: Callable[[str], ModuleSupervisor], takeover: str
-) -> None:
+async def test_the_api_says_whether_a_takeover_needs_a_person(make, takeover: str) -> None:
     supervisor = make(f'mode = "mirror"\nnodes = ["a", "b"]\ndirectories = ["/srv"]\ntakeover = "{takeover}"')
     assert data_of(supervisor, [])["takeover"] == takeover
 
 
 async def test_a_started_application_is_shown_as_ready_only_when_it_answers(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
+    make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     probe = AsyncMock(poll=AsyncMock(side_effect=CheckFailed("nothing listens"), return_value="it answers"))
     monkeypatch.setattr("farmd.modules.checking.build", lambda *_: probe)
@@ -749,10 +691,7 @@ async def test_a_started_application_is_shown_as_ready_only_when_it_answers(
     await end(adopter)
 
 
-async def test_a_failed_start_is_not_tried_again_during_a_pause(
-    make: Callable[[str], ModuleSupervisor], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    units = Units(monkeypatch)
+async def test_a_failed_start_is_not_tried_again_during_a_pause(units, make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         systemd, "start", start := AsyncMock(side_effect=FarmError("db", "its files are broken", "Wait"))
     )

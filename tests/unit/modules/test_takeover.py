@@ -62,6 +62,11 @@ class Node:
         return self.poll(copy, **changes)
 
 
+@pytest.fixture
+def node() -> Node:
+    return Node()
+
+
 def test_a_copy_in_a_split_brain_is_no_standby() -> None:
     """Else people read that the primary brings it up to date, and wait for that for ever."""
     choose = WaitReason("split brain", "Give one up")
@@ -71,8 +76,7 @@ def test_a_copy_in_a_split_brain_is_no_standby() -> None:
         assert (node.does(), node.machine.wait_reason) == (PairState.WAIT, choose)
 
 
-def test_a_lost_primary_is_replaced_at_once() -> None:
-    node = Node()
+def test_a_lost_primary_is_replaced_at_once(node: Node) -> None:
     assert node.poll() == []
     assert node.does() is PairState.SECOND
 
@@ -86,9 +90,8 @@ def test_a_lost_primary_is_replaced_at_once() -> None:
     assert node.does() is PairState.ALONE
 
 
-def test_a_primary_that_dies_while_this_node_joins_the_farm_is_replaced_at_once() -> None:
+def test_a_primary_that_dies_while_this_node_joins_the_farm_is_replaced_at_once(node: Node) -> None:
     """Their copies are connected a few seconds before this node is in a view."""
-    node = Node()
     assert node.poll(in_view=False, peer_in_view=False) == []
     assert node.machine.standing(ModuleState.WAIT, Readiness.READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
 
@@ -97,23 +100,20 @@ def test_a_primary_that_dies_while_this_node_joins_the_farm_is_replaced_at_once(
     assert node.poll(replace(IDLE, connected=False)) == [MirrorVerb.PROMOTE]
 
 
-def test_nothing_is_ordered_while_the_mirror_is_at_work() -> None:
-    node = Node()
+def test_nothing_is_ordered_while_the_mirror_is_at_work(node: Node) -> None:
     node.poll()
     assert node.poll(peer_in_view=False) == [MirrorVerb.PEER_GONE]
     assert node.after(10.0) == []
 
 
-def test_a_node_outside_of_the_farm_takes_nothing_over() -> None:
-    node = Node()
+def test_a_node_outside_of_the_farm_takes_nothing_over(node: Node) -> None:
     node.poll()
     assert node.poll(replace(IDLE, connected=False), in_view=False, peer_in_view=False) == []
     assert node.after(1000.0) == []
     assert "no majority" in node.machine.why
 
 
-def test_after_a_start_the_other_node_has_time_to_appear() -> None:
-    node = Node()
+def test_after_a_start_the_other_node_has_time_to_appear(node: Node) -> None:
     assert node.poll(IDLE, peer_in_view=False) == []
     assert node.after(BOOT_PATIENCE_S - 0.1) == []
     assert node.after(0.2) == [MirrorVerb.PROMOTE]
@@ -128,24 +128,21 @@ def test_both_there_and_nobody_serves_the_last_primary_goes_first() -> None:
     assert other.after(OTHER_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
 
-def test_a_primary_in_the_view_whose_copy_is_silent_is_asked_for_by_the_register_only_later() -> None:
-    node = Node()
+def test_a_primary_in_the_view_whose_copy_is_silent_is_asked_for_by_the_register_only_later(node: Node) -> None:
     node.poll()
     assert node.poll(IDLE) == []
     assert node.after(SILENT_PATIENCE_S - 0.1) == []
     assert node.after(0.2) == [MirrorVerb.PROMOTE]
 
 
-def test_a_primary_whose_mirror_answers_late_keeps_its_application() -> None:
-    node = Node()
+def test_a_primary_whose_mirror_answers_late_keeps_its_application(node: Node) -> None:
     assert node.poll(SERVES, runs=True) == [True]
     assert node.after(1.0, CopySeen(CopyRole.SILENT, wait_reason=WaitReason("it did not answer within 1 s"))) == []
     assert node.does() is PairState.PRIM
     assert node.after(1.0, IDLE) == [False], "it is not primary any more"
 
 
-def test_a_secondary_whose_mirror_is_silent_is_not_ready() -> None:
-    node = Node()
+def test_a_secondary_whose_mirror_is_silent_is_not_ready(node: Node) -> None:
     for copy, readiness in ((FOLLOWS, "Ready"), (CopySeen(CopyRole.SILENT), "Transient"), (FOLLOWS, "Ready")):
         node.poll(copy)
         assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, readiness)
@@ -162,9 +159,8 @@ def test_a_primary_whose_mirror_hangs_ends_its_application_before_the_other_node
     assert node.does() is PairState.WAIT
 
 
-def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_over() -> None:
+def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_over(node: Node) -> None:
     """Its membership engine hangs: it has no clients, and would keep the data."""
-    node = Node()
     node.poll()
     node.poll(peer_in_view=False)
     node.machine.answered(node.now_s)
@@ -179,9 +175,8 @@ def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_ov
     assert [takeover in node.machine.poll(node.now_s, handed) for _ in range(2)] == [True, False], "it has a story"
 
 
-def test_a_primary_without_farmd_is_asked_for_data_that_no_program_uses() -> None:
+def test_a_primary_without_farmd_is_asked_for_data_that_no_program_uses(node: Node) -> None:
     """Somebody stopped the application, then farmd: nobody there would ever start it again."""
-    node = Node()
     assert node.poll(peer_wanted=False) == []
     assert node.machine.poll(node.now_s + FENCED_S, node.seen)[-1] == AskForHandover(if_idle=True)
 
@@ -197,8 +192,7 @@ def test_without_a_third_vote_a_person_decides_about_a_silent_primary() -> None:
     assert node.poll(replace(IDLE, connected=True)) == [MirrorVerb.PROMOTE], "both are there, and nobody serves"
 
 
-def test_a_refusal_is_told_once_and_tried_again() -> None:
-    node = Node()
+def test_a_refusal_is_told_once_and_tried_again(node: Node) -> None:
     node.poll(IDLE, peer_in_view=False)
     assert node.after(BOOT_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
@@ -226,8 +220,7 @@ def test_what_only_a_person_can_decide_is_left_to_them() -> None:
     assert manual.poll(was_primary, peer_in_view=False) == [MirrorVerb.PROMOTE], "it returns to where it was"
 
 
-def test_an_application_without_its_files_is_killed() -> None:
-    node = Node()
+def test_an_application_without_its_files_is_killed(node: Node) -> None:
     assert node.poll(SERVES, runs=True) == [True]
 
     commands = node.machine.poll(node.now_s, replace(node.seen, copy=FOLLOWS))
@@ -235,8 +228,7 @@ def test_an_application_without_its_files_is_killed() -> None:
     assert commands == [AllowApplication(False, at_once=True)]
 
 
-def test_a_swap_stops_the_application_before_it_hands_over() -> None:
-    node = Node()
+def test_a_swap_stops_the_application_before_it_hands_over(node: Node) -> None:
     node.poll(SERVES, runs=True)
     node.machine.hand_over()
 
@@ -249,8 +241,7 @@ def test_a_swap_stops_the_application_before_it_hands_over() -> None:
     assert node.does() is PairState.SECOND
 
 
-def test_a_node_that_serves_alone_without_the_data_should_let_the_other_one_serve() -> None:
-    node = Node()
+def test_a_node_that_serves_alone_without_the_data_should_let_the_other_one_serve(node: Node) -> None:
     node.poll()
     assert node.poll(IDLE, peer_in_view=False) == [MirrorVerb.PROMOTE]
     assert not node.machine.is_for_peer(node.seen)
@@ -262,8 +253,7 @@ def test_a_node_that_serves_alone_without_the_data_should_let_the_other_one_serv
         assert not node.machine.is_for_peer(other)
 
 
-def test_a_swap_that_is_refused_leaves_the_module_here() -> None:
-    node = Node()
+def test_a_swap_that_is_refused_leaves_the_module_here(node: Node) -> None:
     node.poll(SERVES)
     node.machine.hand_over()
     assert node.poll() == [MirrorVerb.SWAP]
@@ -272,23 +262,20 @@ def test_a_swap_that_is_refused_leaves_the_module_here() -> None:
     assert node.poll() == [True]
 
 
-def test_a_swap_whose_other_node_dies_is_given_up() -> None:
-    node = Node()
+def test_a_swap_whose_other_node_dies_is_given_up(node: Node) -> None:
     node.poll(SERVES, runs=True)
     node.machine.hand_over()
     assert node.poll() == [False]
     assert node.poll(replace(SERVES, in_sync=False, connected=False), runs=False) == [True]
 
 
-def test_a_module_that_is_stopped_here_goes_to_the_other_node() -> None:
-    node = Node()
+def test_a_module_that_is_stopped_here_goes_to_the_other_node(node: Node) -> None:
     node.poll(SERVES, runs=True)
     assert node.poll(wanted=False, runs=False) == [MirrorVerb.SWAP]
 
 
-def test_a_primary_that_shall_not_run_stays_until_the_other_node_has_everything() -> None:
+def test_a_primary_that_shall_not_run_stays_until_the_other_node_has_everything(node: Node) -> None:
     """Else that one is refused for ever, as it lacks something, and nobody serves."""
-    node = Node()
     node.poll(SERVES, runs=True)
     alone = replace(SERVES, in_sync=False, connected=False)
     assert node.poll(alone, wanted=False, peer_in_view=False) == [False]
@@ -297,9 +284,8 @@ def test_a_primary_that_shall_not_run_stays_until_the_other_node_has_everything(
     assert node.after(1.0, SERVES) == [MirrorVerb.SWAP]
 
 
-def test_a_node_that_shall_not_run_it_lends_its_data() -> None:
+def test_a_node_that_shall_not_run_it_lends_its_data(node: Node) -> None:
     """It was restarted meanwhile, so it is not primary any more."""
-    node = Node()
     idle = replace(IDLE, connected=True)
     assert node.poll(idle, wanted=False) == []
     assert node.after(OTHER_PATIENCE_S + 1) == [], "the other node may serve without it"
@@ -367,8 +353,7 @@ def test_a_module_does_not_go_where_it_is_stopped() -> None:
         assert node.after(10 * RETURN_S) == [True]
 
 
-def test_a_full_disk_sends_the_module_to_a_node_that_has_room_and_does_not_take_it_back() -> None:
-    node = Node()
+def test_a_full_disk_sends_the_module_to_a_node_that_has_room_and_does_not_take_it_back(node: Node) -> None:
     assert node.poll(replace(SERVES, is_full=True, peer_is_full=True), runs=True) == [True]
     assert node.poll(replace(SERVES, is_full=True, in_sync=False)) == [True]
     assert node.poll(replace(SERVES, is_full=True)) == [False]
@@ -380,8 +365,7 @@ def test_a_full_disk_sends_the_module_to_a_node_that_has_room_and_does_not_take_
     assert other.poll(SERVES) == [MirrorVerb.SWAP]
 
 
-def test_a_drained_node_gives_the_module_away_if_the_other_one_can_take_it() -> None:
-    node = Node()
+def test_a_drained_node_gives_the_module_away_if_the_other_one_can_take_it(node: Node) -> None:
     assert node.poll(SERVES, runs=True, drained=True, peer_drained=True) == [True]
     assert node.poll(peer_drained=False, peer_in_view=False) == [MirrorVerb.PEER_GONE]
     node.machine.answered(node.now_s)
@@ -389,8 +373,7 @@ def test_a_drained_node_gives_the_module_away_if_the_other_one_can_take_it() -> 
     assert node.poll(SERVES, peer_in_view=True) == [False]
 
 
-def test_a_primary_without_a_lease_keeps_its_application() -> None:
-    node = Node()
+def test_a_primary_without_a_lease_keeps_its_application(node: Node) -> None:
     assert node.poll(SERVES, in_view=False, runs=True) == [True]
     assert node.does() is PairState.FENCED
 
@@ -407,16 +390,14 @@ def test_behind_a_balancer_the_application_ends_without_a_lease() -> None:
 
 
 @pytest.mark.parametrize("in_sync", [False, True])
-def test_a_primary_between_two_views_says_prim_only_if_the_other_copy_is_in_sync(in_sync: bool) -> None:
+def test_a_primary_between_two_views_says_prim_only_if_the_other_copy_is_in_sync(node: Node, in_sync: bool) -> None:
     """People and scripts wait for PRIM before they switch this server off."""
-    node = Node()
     node.poll(replace(SERVES, in_sync=in_sync), in_view=False)
     state, _ = node.machine.standing(ModuleState.PRIM, Readiness.READY)
     assert state is (ModuleState.PRIM if in_sync else ModuleState.ALONE)
 
 
-def test_people_see_safekits_states() -> None:
-    node = Node()
+def test_people_see_safekits_states(node: Node) -> None:
     node.poll()
     assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
     node.poll(replace(FOLLOWS, role=CopyRole.TARGET, in_sync=False))
@@ -437,7 +418,6 @@ def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> N
     assert node.after(RETRY_S, SERVES, runs=True) == [False]
 
 
-def test_a_standby_that_is_cut_off_from_the_primary_does_not_claim_that_nobody_serves() -> None:
-    node = Node()
+def test_a_standby_that_is_cut_off_from_the_primary_does_not_claim_that_nobody_serves(node: Node) -> None:
     assert (node.poll(), node.poll(IDLE)) == ([], [])
     assert node.machine.wait_reason.why == "node2 may serve it, or may have newer data"

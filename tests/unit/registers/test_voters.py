@@ -173,7 +173,7 @@ async def test_a_second_change_of_voters_waits_for_the_copy_that_the_first_one_l
 
 
 @pytest.mark.long
-def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A witness on an SD card: each attempt was begun anew before its write had ended, so nobody was promoted."""
     write = VoterDisk._write
 
@@ -181,12 +181,9 @@ def test_a_voter_with_a_slow_disk_still_makes_a_majority(folder: Path, monkeypat
         time.sleep(0.9 if "state2" in disk._folder.parts else 0)
         write(disk, name, cell)
 
-    async def life() -> None:
-        async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
-            assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first") is not None
-
     monkeypatch.setattr(VoterDisk, "_write", slowly)
-    asyncio.run(life())
+    async with _asking(folder, NodeId(1), NodeId(2)) as (_, store):
+        assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"first") is not None
 
 
 async def test_a_new_voter_is_said_not_to_count_yet(folder: Path) -> None:
@@ -236,7 +233,7 @@ async def test_the_register_of_a_server_that_goes_on_alone_counts_also_when_othe
         assert await asyncio.to_thread(store.read, NAME) == mine
 
 
-def test_a_server_that_voted_before_and_has_no_list_of_voters_has_a_new_disk(folder: Path) -> None:
+async def test_a_server_that_voted_before_and_has_no_list_of_voters_has_a_new_disk(folder: Path) -> None:
     part, disk = _daemon_part(folder, {}), _disk(folder, NodeId(1))
     beginning, later = first_voter_set(ALL), first_voter_set(ALL).founded()
     others = first_voter_set(ALL - {NodeId(1)}).founded()
@@ -247,19 +244,21 @@ def test_a_server_that_voted_before_and_has_no_list_of_voters_has_a_new_disk(fol
         (later, frozenset({ALL})),
         (joining, frozenset[Voters]()),
     ):
-        assert asyncio.run(part.before_voter_set(None, voter_set_text(voter_set)))
+        assert await part.before_voter_set(None, voter_set_text(voter_set))
         assert disk.forgot() == forgot
 
 
-def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
+def _engine_supervisor(config, store: ConfigStore) -> supervisor.EngineSupervisor:
+    configs = SimpleNamespace(current=SimpleNamespace(config=config), store=store)
+    return supervisor.EngineSupervisor(configs, config, Mock(), Mock(), PlainProcesses())
+
+
+async def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
     store, text = ConfigStore(tmp_path), voter_set_text(first_voter_set(ALL))
-    configs: Any = SimpleNamespace(current=SimpleNamespace(config=farm(PAIR)), store=store)
-    keeper = supervisor.EngineSupervisor(
-        configs, configs.current.config, lambda _: None, lambda *_: None, PlainProcesses()
-    )
+    keeper = _engine_supervisor(farm(PAIR), store)
     asked: list[str] = []
     copied = iter([False, True])
 
@@ -273,22 +272,21 @@ def test_a_disk_takes_the_list_of_voters_when_registers_are_copied(
 
     monkeypatch.setattr(keeper, "ask", ask)
     keeper.before_voter_set = before_voter_set
-    asyncio.run(keeper._keep_voter_set())
+    await keeper._keep_voter_set()
 
     assert asked == ["unwritten", "unwritten", "written", "unwritten"]
     assert store.voter_set() == text
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EMFILE, "Too many open files"), OSError(errno.EIO, "I/O error")])
-def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_old_one(
+async def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_old_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: OSError
 ) -> None:
     """An unreadable voter set must not pass for none: the next engine would be a majority alone."""
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
     store, text = ConfigStore(tmp_path), voter_set_text(first_voter_set(ALL))
     store.write_voter_set(voter_set_text(first_voter_set(frozenset({NodeId(1)}))))
-    configs: Any = SimpleNamespace(current=SimpleNamespace(config=farm(PAIR)), store=store)
-    keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, lambda *_: None, PlainProcesses())
+    keeper = _engine_supervisor(farm(PAIR), store)
     asked: list[str] = []
 
     async def ask(what: str, **_: object) -> dict[str, Any]:
@@ -302,18 +300,18 @@ def test_the_engine_is_not_told_that_a_roll_is_written_while_the_disk_has_the_ol
     with pytest.MonkeyPatch.context() as failing:
         failing.setattr(Path, "read_text", Mock(side_effect=error))
         failing.setattr(store, "write_voter_set", Mock(side_effect=error))
-        asyncio.run(keeper._keep_voter_set())
+        await keeper._keep_voter_set()
     assert store.voter_set() == text
 
 
-def test_a_disk_that_refuses_the_roll_is_told_once_for_each_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_disk_that_refuses_the_roll_is_told_once_for_each_outage(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor, "_RESTART_PAUSE_S", 0.0)
     configs, tell, error = Mock(), Mock(), OSError(errno.EROFS, "Read-only file system")
     configs.store.write_voter_set.side_effect = [error, error, error, None, error, error]
     keeper = supervisor.EngineSupervisor(configs, farm(PAIR), lambda _: None, tell, PlainProcesses())
     monkeypatch.setattr(keeper, "ask", AsyncMock())
     for _ in range(6):
-        asyncio.run(keeper._write_voter_set(voter_set_text(first_voter_set(ALL))))
+        await keeper._write_voter_set(voter_set_text(first_voter_set(ALL)))
     assert [call.args[0] for call in tell.call_args_list] == ["voters.not-kept"] * 2
 
 
@@ -334,10 +332,9 @@ def test_an_engine_that_is_slow_to_answer_is_not_replaced(tmp_path: Path, monkey
     assert told == ["report"]
 
 
-def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store, config = ConfigStore(tmp_path), replace(farm(PAIR), state_dir=tmp_path)
-    configs: Any = SimpleNamespace(current=SimpleNamespace(config=config), store=store)
-    keeper = supervisor.EngineSupervisor(configs, config, lambda _: None, lambda *_: None, PlainProcesses())
+    keeper = _engine_supervisor(config, store)
     store.write_voter_set(voter_set_text(first_voter_set(ALL)))
     ended: list[bool] = []
     told: dict[str, str] = {}
@@ -352,17 +349,17 @@ def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, monkeypa
     monkeypatch.setattr(supervisor, "_report", lambda _: asyncio.sleep(0, report))
 
     with pytest.raises(Refused, check=QUORUM_IS_THERE.matches):
-        asyncio.run(keeper.go_on_alone())
+        await keeper.go_on_alone()
     assert (ended, store.voter_set()) == ([], voter_set_text(first_voter_set(ALL)))
 
     report.heard = set()
-    asyncio.run(keeper.go_on_alone())
+    await keeper.go_on_alone()
     alone = voter_set_text(voter_set_of_one(config.me.id, Ballot(7, NodeId(2), BootId(1))))
     assert (ended, told) == ([], {"written": alone}), "who serves by the third vote serves on"
 
     store.write_voter_set(voter_set_text(first_voter_set(ALL)))
     report.has_lease = False
-    asyncio.run(keeper.go_on_alone())
+    await keeper.go_on_alone()
     assert ended == [True]
     assert store.voter_set() == alone
 
@@ -379,7 +376,7 @@ def test_a_witness_with_the_wrong_folder_of_keys_says_which_one_it_needs(tmp_pat
     assert "Give the folder `witness`" in ended.stderr
 
 
-def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
+async def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node, probe = NodeId(1), folder / "state1/registers/probe"
@@ -389,18 +386,15 @@ def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
     monkeypatch.setattr("farmd.registers.server._PROBE_S", 0.01)
     monkeypatch.setattr(f"{__name__}.RegisterServer", lambda _: server)
 
-    async def life() -> None:
-        async with asyncio.timeout(20), _asking(folder, node) as (voters, store):
-            watching = asyncio.create_task(server.watch_disk())
-            while f"its disk refuses writes in {probe.parent}" not in await voters.failure_of(node, 5):
-                assert not watching.done()
-            assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"one") is not None
-            probe.rmdir()
-            while await voters.failure_of(node, 5):
-                assert not watching.done()
-            watching.cancel()
-
-    asyncio.run(life())
+    async with asyncio.timeout(20), _asking(folder, node) as (voters, store):
+        watching = asyncio.create_task(server.watch_disk())
+        while f"its disk refuses writes in {probe.parent}" not in await voters.failure_of(node, 5):
+            assert not watching.done()
+        assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"one") is not None
+        probe.rmdir()
+        while await voters.failure_of(node, 5):
+            assert not watching.done()
+        watching.cancel()
     assert capsys.readouterr().err.count("this server cannot vote") == 1
 
 

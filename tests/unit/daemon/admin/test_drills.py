@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from farmd.daemon.api import server
 from farmd.model.callers import STRANGER, Caller
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
+from tests.unit.waiting import in_background
 
 PAUSE_MS = 250
 
@@ -63,7 +63,7 @@ class ClusterOfThree:
         return {**has, "node3": NotFound("module db", "there is no such module", "")}
 
 
-def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> None:
+async def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> None:
     cluster = ClusterOfThree()
     told: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
     file = tmp_path / "drills.json"
@@ -74,14 +74,11 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
     desk = made()
     app = server.build(FakeFarmd(tmp_path / "farmd"), desk.routes)
 
-    async def story() -> None:
+    async with asyncio.timeout(30):
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 200
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # One at a time.
-        runs = asyncio.create_task(desk.run())
-        assert await told.get() == ("module.drilled", {"module": "db", "pauses_ms": [PAUSE_MS, PAUSE_MS]})
-        runs.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await runs
+        async with in_background(desk.run()):
+            assert await told.get() == ("module.drilled", {"module": "db", "pauses_ms": [PAUSE_MS, PAUSE_MS]})
 
         (last,) = (await made().show()).data
         assert (last["module"], last["good"]) == ("db", True), "farmd knows it after a restart"
@@ -92,8 +89,6 @@ def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path) -> No
 
         cluster.is_well, cluster.states["node2"] = True, "WAIT"
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # Nobody could take over.
-
-    asyncio.run(asyncio.wait_for(story(), 30))
     assert cluster.swapped == ["node1", "node2"]
 
 
@@ -141,11 +136,8 @@ def failure(cluster: ClusterOfThree, tmp_path: Path) -> str:
 
     async def story() -> tuple[str, str]:
         await send(server.build(FakeFarmd(tmp_path / "farmd"), desk.routes), "POST", "/v1/drills/db", {})
-        runs = asyncio.create_task(desk.run())
-        try:
+        async with in_background(desk.run()):
             return await told.get()
-        finally:
-            runs.cancel()
 
     kind, text = asyncio.run(asyncio.wait_for(story(), 30))
     assert kind == "module.drill_failed"

@@ -119,26 +119,23 @@ async def test_the_console_plans_an_order_and_forgets_it(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("by", ["ops", "ops on node1"])
-def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: Path, by: str) -> None:
+async def test_who_was_removed_by_the_evening_has_no_rights_at_night(tmp_path: Path, by: str) -> None:
     plan(tmp_path, 1, by)
     night = Night(tmp_path)
     night.accounts["ops"] = Account("ops", AccessRole.NOBODY, "", 2)
 
-    asyncio.run(night.plans.poll())
+    await night.plans.poll()
     assert [caller for _, _, caller in night.given] == [Caller(by, AccessRole.NOBODY)]
 
 
-def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_path: Path) -> None:
+async def test_an_order_that_is_given_while_another_one_is_planned_stays_given(tmp_path: Path) -> None:
     plan(tmp_path, 1)
     night = Night(tmp_path)
     later = replace(night.plans._commands[0], id="2", at_s=time.time() + 3600)
 
-    async def story() -> None:
-        running = asyncio.create_task(night.plans.poll())
-        await asyncio.sleep(0)  # It has begun to write that the first order is given.
-        await night.plans._keep(new=later)
-        await running
-
-    asyncio.run(story())
+    running = asyncio.create_task(night.plans.poll())
+    await asyncio.sleep(0)  # It has begun to write that the first order is given.
+    await night.plans._keep(new=later)
+    await running
     assert len(night.given) == 1
     assert [one["id"] for one in json.loads((tmp_path / "planned.json").read_text())] == ["2"]

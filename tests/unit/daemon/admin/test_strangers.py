@@ -71,19 +71,15 @@ def api_of(folder: Path, more: Sequence[ApiRoute] = (), known: Authenticator | N
         "GET /v1/\x7f HTTP/1.1\r\nHost: n",
     ],
 )
-def test_garbage_gets_an_answer_and_writes_nothing_into_farm_webs_log(
+async def test_garbage_gets_an_answer_and_writes_nothing_into_farm_webs_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, request_: str
 ) -> None:
-    async def check() -> bytes:
-        async with farm_web(tmp_path, ClientLimits()) as (_, port):
-            trust = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
-            reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
-            writer.write(request_.encode("latin-1") + b"\r\n\r\n")
-            line = await reader.readline()
-            writer.transport.abort()
-            return line
-
-    answer = asyncio.run(asyncio.wait_for(check(), 60))
+    async with asyncio.timeout(60), farm_web(tmp_path, ClientLimits()) as (_, port):
+        trust = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
+        writer.write(request_.encode("latin-1") + b"\r\n\r\n")
+        answer = await reader.readline()
+        writer.transport.abort()
     assert answer.startswith((b"HTTP/1.1 2", b"HTTP/1.1 3", b"HTTP/1.1 4"))
     assert not [one for one in caplog.records if one.levelname in ("ERROR", "CRITICAL")]
 
@@ -98,13 +94,13 @@ def test_garbage_gets_an_answer_and_writes_nothing_into_farm_webs_log(
         ("/v1/join/members", b'{"secret": "zz"}'),
     ],
 )
-def test_garbage_is_no_fault_of_farmd(tmp_path: Path, path: str, body: bytes) -> None:
-    status, _, _ = asyncio.run(send(api_of(tmp_path), "POST", path, {}, body))
+async def test_garbage_is_no_fault_of_farmd(tmp_path: Path, path: str, body: bytes) -> None:
+    status, _, _ = await send(api_of(tmp_path), "POST", path, {}, body)
 
     assert status in (400, 403)
 
 
-def test_a_pass_is_for_its_request_and_a_strangers_body_is_not_even_read(tmp_path: Path) -> None:
+async def test_a_pass_is_for_its_request_and_a_strangers_body_is_not_even_read(tmp_path: Path) -> None:
     ring = KeyRing.new()
     app, admin = api_of(tmp_path, known=Authenticator(ring)), Caller("ops", AccessRole.ADMIN)
     body = b'{"reason": "a test"}'
@@ -139,11 +135,11 @@ def test_a_pass_is_for_its_request_and_a_strangers_body_is_not_even_read(tmp_pat
         await app({**scope, "scheme": "http", "server": ("farmd", 80), "client": None}, receive, answer)
         return status
 
-    assert asyncio.run(check()) == [200, 403, 403]
-    assert asyncio.run(check_stranger()) == 403
+    assert await check() == [200, 403, 403]
+    assert await check_stranger() == 403
 
 
-def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_path: Path) -> None:
+async def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_path: Path) -> None:
     """A server that is removed still knows the old key, and could order itself the new one."""
     ring, config = KeyRing.new(), replace(farms.config(), key_file=tmp_path / "farm.key")
     config.key_file.touch(mode=0o600)
@@ -158,15 +154,15 @@ def test_while_keys_change_only_the_clusters_servers_administer_it(tmp_path: Pat
         return [await ask(path, client) for client in ("192.0.2.66", "", f"::ffff:{config.members[1].addresses[0]}")]
 
     config.key_file.write_text(ring.render())
-    assert asyncio.run(check("/v1/reload")) == [200, 200, 200]
+    assert await check("/v1/reload") == [200, 200, 200]
     config.key_file.write_text(replace(ring, keys={**ring.keys, 2: bytes(32)}).render())
-    assert asyncio.run(check("/v1/reload")) == [403, 403, 200]
-    assert asyncio.run(check("/v1/members/node2/ready")) == [200, 200, 200]
+    assert await check("/v1/reload") == [403, 403, 200]
+    assert await check("/v1/members/node2/ready") == [200, 200, 200]
     config.key_file.unlink()  # A change from another server brings it back.
-    assert asyncio.run(check("/v1/reload")) == [403, 403, 200]
+    assert await check("/v1/reload") == [403, 403, 200]
 
 
-def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
+async def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("farmd.daemon.admin.users._WRONG_S", 0.0)
@@ -177,13 +173,10 @@ def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
 
     monkeypatch.setattr(Authenticator, "log_in", log_in)
 
-    async def check() -> set[int]:
-        app, caller = api_of(tmp_path), {"farmd-client": "192.0.2.9"}
-        guesses = [json.dumps({"name": "ops", "password": f"guess {n}"}).encode() for n in range(4 * FREE)]
-        answers = await asyncio.gather(*(send(app, "POST", "/v1/sessions", caller, guess) for guess in guesses))
-        return {status for status, _, _ in answers}
-
-    assert asyncio.run(check()) == {403}
+    app, caller = api_of(tmp_path), {"farmd-client": "192.0.2.9"}
+    guesses = [json.dumps({"name": "ops", "password": f"guess {n}"}).encode() for n in range(4 * FREE)]
+    answers = await asyncio.gather(*(send(app, "POST", "/v1/sessions", caller, guess) for guess in guesses))
+    assert {status for status, _, _ in answers} == {403}
     assert len(tried) == FREE
 
 
@@ -200,7 +193,7 @@ def test_all_addresses_of_an_ipv6_network_guess_together() -> None:
     tries.check("::ffff:192.0.2.99", 110)
 
 
-def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
+async def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
     given_up: list[str] = []
 
     class Desk:
@@ -215,15 +208,12 @@ def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
         known.accounts = accounts.changed(known.accounts, role, role, kept)
         headers[role] = authenticator.header(authenticator.token_text(role, token))
 
-    async def check() -> list[int]:
-        app, stale = api_of(tmp_path, routes.paths(Desk()), known), b'{"accept": "stale"}'  # type: ignore[arg-type]
-        found = []
-        for path, gives_up in (("/v1/modules/db/prim", stale), ("/v1/members/node2/ready", b'{"alone": true}')):
-            asked = ((AccessRole.CONTROL, b""), (AccessRole.CONTROL, gives_up), (AccessRole.ADMIN, gives_up))
-            found += [(await send(app, "POST", path, headers[who], body))[0] for who, body in asked]
-        return found
-
-    assert asyncio.run(check()) == [200, 403, 200] * 2
+    app, stale = api_of(tmp_path, routes.paths(Desk()), known), b'{"accept": "stale"}'  # type: ignore[arg-type]
+    found = []
+    for path, gives_up in (("/v1/modules/db/prim", stale), ("/v1/members/node2/ready", b'{"alone": true}')):
+        asked = ((AccessRole.CONTROL, b""), (AccessRole.CONTROL, gives_up), (AccessRole.ADMIN, gives_up))
+        found += [(await send(app, "POST", path, headers[who], body))[0] for who, body in asked]
+    assert found == [200, 403, 200] * 2
     assert given_up == ["", "stale"]
 
 
@@ -255,16 +245,19 @@ async def slow_site(limits: ClientLimits) -> AsyncIterator[int]:
             await server.stop(0)
 
 
-def test_a_stranger_cannot_order_many_answers_on_one_connection() -> None:
-    async def check() -> bytes:
-        async with slow_site(ClientLimits()) as port:
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n" * 20)
-            answers = await reader.read()
-            writer.close()
-            return answers
+async def answers_to(request: bytes) -> bytes:
+    """All that a `slow_site` sends until it closes the connection."""
+    async with slow_site(ClientLimits()) as port:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(request)
+        answers = await reader.read()
+        writer.close()
+        return answers
 
-    assert asyncio.run(check()).count(b"HTTP/1.1 200") == 1
+
+async def test_a_stranger_cannot_order_many_answers_on_one_connection() -> None:
+    answers = await answers_to(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n" * 20)
+    assert answers.count(b"HTTP/1.1 200") == 1
 
 
 @pytest.mark.parametrize(
@@ -274,30 +267,27 @@ def test_a_stranger_cannot_order_many_answers_on_one_connection() -> None:
         (b"POST /page HTTP/1.1\r\nHost: n\r\nContent-Length: 9\r\n\r\n", 7),
     ],
 )
-def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
+async def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
     caplog: pytest.LogCaptureFixture, asked: bytes, addresses: int
 ) -> None:
-    async def check() -> bytes:
-        async with slow_site(ClientLimits(connections=16, patience_s=60, waits_for_answers=True)) as port:
-            held = []
+    async with slow_site(ClientLimits(connections=16, patience_s=60, waits_for_answers=True)) as port:
+        held = []
 
-            async def attack(count: int) -> None:
-                for number in range(count):
-                    source = (f"127.0.0.{2 + number % addresses}", 0)
-                    held.append((await asyncio.open_connection("127.0.0.1", port, local_addr=source))[1])
-                    held[-1].write(asked)
-                    await asyncio.sleep(0.01)
+        async def attack(count: int) -> None:
+            for number in range(count):
+                source = (f"127.0.0.{2 + number % addresses}", 0)
+                held.append((await asyncio.open_connection("127.0.0.1", port, local_addr=source))[1])
+                held[-1].write(asked)
+                await asyncio.sleep(0.01)
 
-            await attack(20)
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            await attack(5)
-            writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n")
-            answer = await reader.readline()
-            for one in (writer, *held):
-                one.close()
-            return answer
-
-    assert asyncio.run(check()).startswith(b"HTTP/1.1 200")
+        await attack(20)
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        await attack(5)
+        writer.write(b"GET /page HTTP/1.1\r\nHost: n\r\n\r\n")
+        answer = await reader.readline()
+        for one in (writer, *held):
+            one.close()
+    assert answer.startswith(b"HTTP/1.1 200")
     assert not [one for one in caplog.records if one.levelname == "ERROR"]
 
 
@@ -313,18 +303,11 @@ def test_requests_that_never_end_keep_no_slow_client_out_and_fill_no_log(
     ids=["chunks", "a bad chunk", "many headers", "a long header", "many blanks"],
 )
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
-def test_a_request_that_is_dear_to_parse_is_refused_without_a_word_in_the_log(
+async def test_a_request_that_is_dear_to_parse_is_refused_without_a_word_in_the_log(
     caplog: pytest.LogCaptureFixture, rest: bytes, method: bytes
 ) -> None:
-    async def check() -> bytes:
-        async with slow_site(ClientLimits()) as port:
-            reader, writer = await asyncio.open_connection("127.0.0.1", port)
-            writer.write(method + b" /page HTTP/1.1\r\nHost: n\r\n" + rest)
-            answer = await reader.read()
-            writer.close()
-            return answer
-
-    assert asyncio.run(check()).startswith(b"HTTP/1.1 400")
+    answer = await answers_to(method + b" /page HTTP/1.1\r\nHost: n\r\n" + rest)
+    assert answer.startswith(b"HTTP/1.1 400")
     assert not [one for one in caplog.records if one.levelname == "ERROR"]
 
 
@@ -340,20 +323,17 @@ def test_a_librarys_warning_does_not_wait_for_a_log_that_nobody_reads() -> None:
             process.kill()
 
 
-def test_strangers_can_have_only_a_few_large_bodies_kept_for_them() -> None:
-    async def check() -> int:
-        async with slow_site(ClientLimits(patience_s=60, waits_for_answers=True)) as port:
-            held = [await asyncio.open_connection("127.0.0.1", port) for _ in range(40)]
-            for _, writer in held:
-                writer.write(b"POST /page HTTP/1.1\r\nHost: n\r\nContent-Length: 1000000\r\n\r\n")
-            ends = [asyncio.create_task(reader.read()) for reader, _ in held]
-            for _, end in zip(range(24), asyncio.as_completed(ends, timeout=30), strict=False):
-                with suppress(ConnectionResetError):
-                    await end
-            left = sum(not end.done() for end in ends)
-            for _, writer in held:
-                writer.close()
-            await asyncio.gather(*ends, return_exceptions=True)
-            return left
-
-    assert asyncio.run(check()) == 16
+async def test_strangers_can_have_only_a_few_large_bodies_kept_for_them() -> None:
+    async with slow_site(ClientLimits(patience_s=60, waits_for_answers=True)) as port:
+        held = [await asyncio.open_connection("127.0.0.1", port) for _ in range(40)]
+        for _, writer in held:
+            writer.write(b"POST /page HTTP/1.1\r\nHost: n\r\nContent-Length: 1000000\r\n\r\n")
+        ends = [asyncio.create_task(reader.read()) for reader, _ in held]
+        for _, end in zip(range(24), asyncio.as_completed(ends, timeout=30), strict=False):
+            with suppress(ConnectionResetError):
+                await end
+        left = sum(not end.done() for end in ends)
+        for _, writer in held:
+            writer.close()
+        await asyncio.gather(*ends, return_exceptions=True)
+    assert left == 16

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import io
 import json
 import tarfile
@@ -48,7 +47,7 @@ def test_farmctl_writes_what_a_server_says(tmp_path: Path) -> None:
     assert found["node1/missing.txt"] == "no-such-command: it cannot be run: No such file or directory\n"
 
 
-def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Path) -> None:
+async def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Path) -> None:
     class Nodes:
         async def call_all(self, method: str, path: str, *, within_s: float) -> dict[str, Answer[Any] | FarmError]:
             assert (method, path) == ("GET", "/v1/support/here")
@@ -57,20 +56,20 @@ def test_a_server_that_does_not_answer_has_the_reason_in_its_place(tmp_path: Pat
 
     desk = SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", cast(ClusterNodes, Nodes()))
     api = build(FakeFarmd(tmp_path), desk.routes)
-    made = json.loads(asyncio.run(send(api, "GET", "/v1/support", {}, b""))[2])["data"]
+    made = json.loads((await send(api, "GET", "/v1/support", {}, b""))[2])["data"]
     assert made["nodes"] == ["node1", "node2"]
     assert made["silent"] == ["node2: it is silent. Look there"]
     found = texts(b64decode(made["file"]))
     assert found == {"node1/status.txt": "everything is fine\n", "node2/error.txt": "node2: it is silent. Look there\n"}
 
 
-def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(support, "_FARMCTL", {})
     monkeypatch.setattr(support, "_SYSTEM", {"1": "echo quick", "2": "sleep 60", "3": "echo late"})
     monkeypatch.setattr(support, "_SERVER_S", support._SPARE_S + 1.5)
     desk = SupportRoutes(tmp_path / "api.sock", tmp_path / "farm.toml", "node1", None)
     desk._commands.pop("doctor.txt")
-    made = json.loads(asyncio.run(send(build(FakeFarmd(tmp_path), desk.routes), "GET", "/v1/support", {}, b""))[2])
+    made = json.loads((await send(build(FakeFarmd(tmp_path), desk.routes), "GET", "/v1/support", {}, b""))[2])
     found = texts(b64decode(made["data"]["file"]))
     assert found["node1/1"] == "quick\n"
     assert "did not end within" in found["node1/2"]

@@ -77,22 +77,22 @@ MOVE = (
 )
 
 
-def test_the_pause_lasts_from_the_end_of_its_service_here_to_its_first_real_answer_there(tmp_path: Path) -> None:
+async def test_the_pause_lasts_from_the_end_of_its_service_here_to_its_first_real_answer_there(tmp_path: Path) -> None:
     database = Moving(*MOVE)
-    timed = asyncio.run(database.timed(tmp_path))
+    timed = await database.timed(tmp_path)
     assert (timed["trouble"], timed["asked"].partition(":")[0]) == ("", VIP)
     assert timed["pause_ms"] >= 3 * STEP_S * 1000
     assert database.greeted_there == 5, "MySQL counts each against this node"
 
 
-def test_a_module_that_nobody_can_ask_is_timed_until_it_is_well_on_the_other_node(tmp_path: Path) -> None:
-    timed = asyncio.run(Moving(*MOVE).timed(tmp_path, has_check=False))
+async def test_a_module_that_nobody_can_ask_is_timed_until_it_is_well_on_the_other_node(tmp_path: Path) -> None:
+    timed = await Moving(*MOVE).timed(tmp_path, has_check=False)
     assert (timed["trouble"], timed["asked"]) == ("", "")
     assert timed["pause_ms"] >= 3 * STEP_S * 1000
 
 
-def test_answers_of_a_module_that_has_come_back_do_not_count(tmp_path: Path) -> None:
-    timed = asyncio.run(Moving(*MOVE[:3], MOVE[0]).timed(tmp_path))
+async def test_answers_of_a_module_that_has_come_back_do_not_count(tmp_path: Path) -> None:
+    timed = await Moving(*MOVE[:3], MOVE[0]).timed(tmp_path)
     assert timed["trouble"] == "the module has come back to this node"
 
 

@@ -29,7 +29,7 @@ from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
 from tests.raising import raises_kind, raises_variant
-from tests.unit.hurried_loop import HurriedLoop
+from tests.unit.hurried_loop import HurriedLoop, in_hurried_loop
 
 MODULE = """\
 mode = "mirror"
@@ -75,8 +75,8 @@ class TrialStage(PlainProcesses):
         return "it was killed"
 
 
-def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
-    async def story() -> None:
+async def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
+    async with asyncio.timeout(30):
         stage = TrialStage(tmp_path)
         stage.trial.begin()
         with pytest.raises(Refused, check=STANDBY_TEST_RUNNING.matches):
@@ -95,14 +95,12 @@ def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
         runs.cancel()
         assert TrialStage(tmp_path).trial.last["text"].endswith("FATAL: no"), "also after a restart of farmd"
 
-    asyncio.run(asyncio.wait_for(story(), 30))
-
 
 @pytest.mark.parametrize("is_full", [False, True], ids=["with room", "on a full disk"])
-def test_a_trial_that_cannot_start_has_not_passed(
+async def test_a_trial_that_cannot_start_has_not_passed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_full: bool
 ) -> None:
-    async def story() -> None:
+    async with asyncio.timeout(30):
         (tmp_path / TRIAL_RESULT).write_bytes(answer_line(1, ENDED))
         stage = TrialStage(tmp_path)
         monkeypatch.setattr(stage, "start", AsyncMock(side_effect=Refused("the unit", "it is masked", "Unmask it")))
@@ -114,28 +112,23 @@ def test_a_trial_that_cannot_start_has_not_passed(
         assert not stage.trial.last["good"]
         assert stage.trial.last["text"].endswith("it is masked")
 
-    asyncio.run(asyncio.wait_for(story(), 30))
-
 
 @pytest.mark.parametrize("is_standby", [True, False])
-def test_a_standby_is_tried_each_night(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_standby: bool) -> None:
-    async def three_days() -> list[int]:
-        now_s = asyncio.get_running_loop().time
-        clock = SimpleNamespace(now=lambda: datetime(2026, 8, 1, 3, 0) + timedelta(seconds=now_s()))
-        monkeypatch.setattr("farmd.daemon.modules.trial.datetime", clock)
-        stage, minutes = TrialStage(tmp_path, more='trial_at = "03:30"\n'), []
-        if not is_standby:
-            stage.keeper.standing = ModuleState.PRIM, Readiness.READY
-        runs = asyncio.create_task(stage.trial.run())
-        with suppress(TimeoutError):
-            async with asyncio.timeout(3 * 86400):
-                while await stage.told.get():
-                    minutes.append(int(now_s() // 60))
-        runs.cancel()
-        return minutes
-
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        assert runner.run(three_days()) == [30, 30 + 1440, 30 + 2880] * is_standby
+@in_hurried_loop
+async def test_a_standby_is_tried_each_night(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_standby: bool) -> None:
+    now_s = asyncio.get_running_loop().time
+    clock = SimpleNamespace(now=lambda: datetime(2026, 8, 1, 3, 0) + timedelta(seconds=now_s()))
+    monkeypatch.setattr("farmd.daemon.modules.trial.datetime", clock)
+    stage, minutes = TrialStage(tmp_path, more='trial_at = "03:30"\n'), []
+    if not is_standby:
+        stage.keeper.standing = ModuleState.PRIM, Readiness.READY
+    runs = asyncio.create_task(stage.trial.run())
+    with suppress(TimeoutError):
+        async with asyncio.timeout(3 * 86400):
+            while await stage.told.get():
+                minutes.append(int(now_s() // 60))
+    runs.cancel()
+    assert minutes == [30, 30 + 1440, 30 + 2880] * is_standby
 
 
 def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import hashlib
 import json
@@ -37,7 +36,9 @@ from tests.unit.fake_farmd import FakeFarmd, farm_status
 from tests.unit.install.debs import SUMS, deb
 
 
-def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_package_that_is_being_installed_is_not_written_over(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def show(unit: str) -> Any:
         return SimpleNamespace(runs=unit == upgrade.UNIT)
 
@@ -47,17 +48,14 @@ def test_a_package_that_is_being_installed_is_not_written_over(tmp_path: Path, m
     (tmp_path / "upgrade" / "new.deb").write_bytes(b"the first one")
     app = api.build(FakeFarmd(tmp_path), upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None).routes)
 
-    async def check() -> list[int]:
-        package = json.dumps({"offset": 0, "data": base64.b64encode(b"other").decode()}).encode()
-        begin = json.dumps({"sha256": hashlib.sha256(b"other").hexdigest()}).encode()
-        asked = (("/v1/upgrade/package", package), ("/v1/upgrade", begin))
-        return [(await send(app, "POST", path, {}, body))[0] for path, body in asked]
-
-    assert asyncio.run(check()) == [200, 409]
+    package = json.dumps({"offset": 0, "data": base64.b64encode(b"other").decode()}).encode()
+    begin = json.dumps({"sha256": hashlib.sha256(b"other").hexdigest()}).encode()
+    asked = (("/v1/upgrade/package", package), ("/v1/upgrade", begin))
+    assert [(await send(app, "POST", path, {}, body))[0] for path, body in asked] == [200, 409]
     assert (tmp_path / "upgrade" / "new.deb").read_bytes() == b"the first one"
 
 
-def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_for_it(
+async def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_for_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     coming = tmp_path / "upgrade" / "coming.package"
@@ -70,13 +68,13 @@ def test_a_package_that_comes_while_another_one_is_looked_at_is_not_installed_fo
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
     order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
 
-    status, _, answer = asyncio.run(send(api.build(FakeFarmd(tmp_path), part.routes), "POST", "/v1/upgrade", {}, order))
+    status, _, answer = await send(api.build(FakeFarmd(tmp_path), part.routes), "POST", "/v1/upgrade", {}, order)
 
     assert (status, json.loads(answer)["data"]["cause"]) == (409, "it arrived incomplete or damaged")
     assert coming.read_bytes() == b"theirs"
 
 
-def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
+async def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[tuple[object, ...]] = []
@@ -87,21 +85,16 @@ def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     progress.parent.mkdir()
     progress.write_text("node1 runs 7.1\nall servers run the new version\n")
 
-    async def story() -> None:
-        for number, said in enumerate(
-            ("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n")
-        ):
-            await part.poll()
-            assert told == []
-            unit.runs = True
-            with progress.open("a") as file:
-                file.write(said)
-            os.utime(progress, (number, number))
-        unit.runs = False
+    for number, said in enumerate(("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n")):
         await part.poll()
-        await part.poll()
-
-    asyncio.run(story())
+        assert told == []
+        unit.runs = True
+        with progress.open("a") as file:
+            file.write(said)
+        os.utime(progress, (number, number))
+    unit.runs = False
+    await part.poll()
+    await part.poll()
     assert told == [("upgrade.ended", "farmctl: the upgrade of node1: it went back")]
 
 

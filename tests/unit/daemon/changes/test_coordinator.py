@@ -89,6 +89,7 @@ address = "192.0.2.101"
 [[rule]]
 port = 80
 """
+MIRROR_MODULE = MODULE.replace(b'"farm"', b'"mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]')
 
 FULL = "it cannot be written: No space left on device"
 
@@ -172,6 +173,9 @@ class Cluster:
         files = self.files(node)
         return ClusterFiles(f'{files.farm_toml}[[vip]]\naddress = "{address}"\n', files.keys, files.modules)
 
+    async def add_vip(self, node: str, address: str, why: str = "a test", **how: Any) -> tuple[Revision, list[str]]:
+        return await self.change(node, self.with_vip(node, address), "ops", why, **how)
+
     async def catch_up(self) -> None:
         """Every server asks the others once, as after a start."""
         for keeper in self.keepers.values():
@@ -195,29 +199,29 @@ def cluster(tmp_path: Path) -> Cluster:
     return made
 
 
-def test_an_address_that_another_server_does_not_have_is_refused_and_changes_nothing(cluster: Cluster) -> None:
+async def test_an_address_that_another_server_does_not_have_is_refused_and_changes_nothing(cluster: Cluster) -> None:
     cluster.nowhere = {ip_address("192.0.2.21")}
     files = cluster.files("node0")
     wrong = replace(files, farm_toml=files.farm_toml.replace('"192.0.2.12"', '"192.0.2.21"'))
     with pytest.raises(FarmError, match=r"node1: address 192\.0\.2\.21: no interface has it"):
-        asyncio.run(cluster.change("node0", wrong, "ops", "a mistake"))
+        await cluster.change("node0", wrong, "ops", "a mistake")
     assert all(cluster.files(node) == files for node in cluster.keepers)
 
 
-def test_what_a_server_lacks_already_keeps_nobody_from_changing_something_else(cluster: Cluster) -> None:
+async def test_what_a_server_lacks_already_keeps_nobody_from_changing_something_else(cluster: Cluster) -> None:
     cluster.impossible = {ip_address("192.0.2.100"), ip_address("192.0.2.103")}
-    made, _ = asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    made, _ = await cluster.add_vip("node0", "192.0.2.102")
     assert made.number == 1
     with pytest.raises(FarmError, match=r"VIP 192\.0\.2\.103: no interface has it"):
-        asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a mistake"))
+        await cluster.add_vip("node0", "192.0.2.103", "a mistake")
 
 
-def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_table(cluster: Cluster) -> None:
+async def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_table(cluster: Cluster) -> None:
     files = cluster.with_vip("node0", "192.0.2.102")
     programs = {"shop/module.toml": StoredFile(MODULE), "shop/bin/start": StoredFile(b"#!/bin/sh\n", True)}
     files = ClusterFiles(files.farm_toml, files.keys, programs)
 
-    made, later = asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    made, later = await cluster.change("node0", files, "ops", "a test")
 
     assert (made.number, later) == (1, [])
     for name, keeper in cluster.keepers.items():
@@ -227,90 +231,86 @@ def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_table(c
         assert [str(vip) for vip in config.vips] == ["192.0.2.100", "192.0.2.102", "192.0.2.101"]
 
 
-def test_a_mistake_on_one_server_changes_nothing_anywhere(cluster: Cluster) -> None:
+async def test_a_mistake_on_one_server_changes_nothing_anywhere(cluster: Cluster) -> None:
     third = cluster.keepers["node2"].farm_toml
     third.write_text(third.read_text() + 'attach_mode = "sideways"\n')
 
     with pytest.raises(FarmError, match=r"node2: .*sideways"):
-        asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+        await cluster.add_vip("node0", "192.0.2.102")
 
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
     third.write_text(third.read_text().replace("sideways", "auto"))
-    made, _ = asyncio.run(cluster.change("node1", cluster.with_vip("node1", "192.0.2.102"), "ops", "again"))
+    made, _ = await cluster.add_vip("node1", "192.0.2.102", "again")
     assert made.number == 1  # The lock was released.
 
 
-def test_a_farm_keeps_its_name(cluster: Cluster) -> None:
+async def test_a_farm_keeps_its_name(cluster: Cluster) -> None:
     """Or half of it would hear nobody while the change spreads."""
     files = cluster.files("node0")
     name = cluster.keepers["node0"].here()[0].farm
     other = replace(files, farm_toml=files.farm_toml.replace(f'name = "{name}"', 'name = "other"', 1))
     with raises_kind(FARM_RENAMED, new_name="other"):
-        asyncio.run(cluster.change("node0", other, "ops", "a test"))
+        await cluster.change("node0", other, "ops", "a test")
 
 
-def test_who_was_away_has_it_as_soon_as_it_is_back(cluster: Cluster) -> None:
+async def test_who_was_away_has_it_as_soon_as_it_is_back(cluster: Cluster) -> None:
     cluster.away = {"node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
 
-    _, later = asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    _, later = await cluster.change("node0", files, "ops", "a test")
     cluster.away = set()
-    asyncio.run(cluster.catch_up())
+    await cluster.catch_up()
 
     assert later == ["node2"]
     assert cluster.files("node2") == files
 
 
-def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_the_change(
+async def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_the_change(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """Else its application, which is stopped for the mirror, would stand still until a person says it."""
-    pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
-    module = {"shop/module.toml": StoredFile(MODULE.replace(b'mode = "farm"\n', pair))}
+    module = {"shop/module.toml": StoredFile(MIRROR_MODULE)}
     files = replace(cluster.files("node0"), modules=module)
 
     cluster.away = {"node1"}
     with raises_variant(DATA_NODE_AWAY, module="shop", node="node1"):
-        asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1")))
+        await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1"))
     assert cluster.keepers["node0"].newest().number == 0
     cluster.away = set()
     with raises_kind(NOT_A_REPLICA_NODE, node="node0"):
-        asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node0")))
-    asyncio.run(cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1")))
+        await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node0"))
+    await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1"))
 
-    assert [path.relative_to(tmp_path).parts[0] for path in tmp_path.rglob("modules/shop/first")] == ["node1"]
+    marks = tmp_path.rglob("modules/shop/first")  # noqa: ASYNC240
+    assert [path.relative_to(tmp_path).parts[0] for path in marks] == ["node1"]
 
 
-def test_only_a_new_mirror_needs_both_of_its_servers(cluster: Cluster) -> None:
-    pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
-    text, content = MODULE.replace(b'mode = "farm"\n', pair), MirrorContent("shop", "node1")
+async def test_only_a_new_mirror_needs_both_of_its_servers(cluster: Cluster) -> None:
+    text, content = MIRROR_MODULE, MirrorContent("shop", "node1")
     files = replace(cluster.files("node1"), modules={"shop/module.toml": StoredFile(text)})
 
     cluster.away = {"node2"}
     with raises_variant(REPLICA_NODE_AWAY, node="node2"):
-        asyncio.run(cluster.change("node1", files, "ops", "a test", content=content))
+        await cluster.change("node1", files, "ops", "a test", content=content)
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
 
-    async def add_while_its_farmd_restarts() -> None:
-        cluster.missed.clear()
-        adding = asyncio.create_task(cluster.change("node1", files, "ops", "a test", content=content))
-        await cluster.missed.wait()
-        cluster.away = set()
-        await adding
-
-    asyncio.run(add_while_its_farmd_restarts())
+    cluster.missed.clear()
+    adding = asyncio.create_task(cluster.change("node1", files, "ops", "a test", content=content))
+    await cluster.missed.wait()
+    cluster.away = set()
+    await adding
     cluster.away = {"node2"}
     edited = replace(files, modules={"shop/module.toml": StoredFile(text + b"# edited\n")})
-    assert asyncio.run(cluster.change("node1", edited, "ops", "a test", content=content))[1] == ["node2"]
+    assert (await cluster.change("node1", edited, "ops", "a test", content=content))[1] == ["node2"]
 
 
-def test_without_a_majority_only_who_takes_the_risk_changes_anything(cluster: Cluster) -> None:
+async def test_without_a_majority_only_who_takes_the_risk_changes_anything(cluster: Cluster) -> None:
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
 
     with raises_kind(TOO_FEW_REACHED, reached=1, voters=3):
-        asyncio.run(cluster.change("node0", files, "ops", "a test"))
-    made, _ = asyncio.run(cluster.change("node0", files, "ops", "a test", alone=True))
+        await cluster.change("node0", files, "ops", "a test")
+    made, _ = await cluster.change("node0", files, "ops", "a test", alone=True)
 
     assert made.number == 1
 
@@ -334,18 +334,20 @@ class Newcomer:
         await self.admission._join(None, JoinBody(JoinToken.parse(invited["token"]).secret.hex(), **new))
 
 
-def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The lost one cannot agree to the new one's address."""
     cluster = Cluster(tmp_path, 2)
     cluster.away = {"node1"}
     new = Newcomer(cluster, tmp_path, monkeypatch)
     with raises_kind(TOO_FEW_REACHED, reached=1, voters=2):
-        asyncio.run(new.join(replaced="node1"))
-    asyncio.run(new.join(replaced="node1", alone=True))
+        await new.join(replaced="node1")
+    await new.join(replaced="node1", alone=True)
     assert str(new.keeper.here()[0].members[1].addresses[0]) == "192.0.2.40"
 
 
-def test_a_server_that_not_all_members_reach_is_not_let_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_server_that_not_all_members_reach_is_not_let_in(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = Cluster(tmp_path)
     new, deliver = Newcomer(cluster, tmp_path, monkeypatch), cluster.deliver
 
@@ -356,61 +358,58 @@ def test_a_server_that_not_all_members_reach_is_not_let_in(tmp_path: Path, monke
 
     monkeypatch.setattr(cluster, "deliver", firewalled)
     with pytest.raises(Refused, match=r"192\.0\.2\.40 does not answer 192\.0\.2\.13"):
-        asyncio.run(new.join())
+        await new.join()
     cluster.away = {"node2"}
     monkeypatch.setattr(cluster, "deliver", deliver)
-    asyncio.run(new.join())
+    await new.join()
 
 
-def test_who_starts_again_at_this_moment_is_waited_for(cluster: Cluster) -> None:
+async def test_who_starts_again_at_this_moment_is_waited_for(cluster: Cluster) -> None:
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
 
-    async def both() -> tuple[Revision, list[str]]:
-        change = asyncio.create_task(cluster.change("node0", files, "ops", "a test"))
-        await cluster.missed.wait()
-        cluster.away = set()
-        return await change
-
-    made, later = asyncio.run(both())
+    change = asyncio.create_task(cluster.change("node0", files, "ops", "a test"))
+    await cluster.missed.wait()
+    cluster.away = set()
+    made, later = await change
     assert (made.number, later) == (1, [])
 
 
-def test_a_stores_new_credentials_are_no_lost_edit_of_farm_toml(cluster: Cluster) -> None:
-    asyncio.run(cluster.catch_up())
+async def test_a_stores_new_credentials_are_no_lost_edit_of_farm_toml(cluster: Cluster) -> None:
+    await cluster.catch_up()
     farm_toml = cluster.keepers["node0"].farm_toml
     farm_toml.with_name("third-vote.key").write_text("id: farm\n")
 
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "with the credentials"))
+    await cluster.add_vip("node0", "192.0.2.103", "with the credentials")
 
     assert folder.edits_aside(farm_toml) == []
 
 
-def test_of_two_administrators_one_is_told_what_the_other_changed(cluster: Cluster) -> None:
+async def test_of_two_administrators_one_is_told_what_the_other_changed(cluster: Cluster) -> None:
     first = cluster.keepers["node0"]
     first.farm_toml.write_text(
         with_own(cluster.with_vip("node0", "192.0.2.102").farm_toml, first.farm_toml.read_text())
     )
 
-    asyncio.run(cluster.change("node1", cluster.with_vip("node1", "192.0.2.103"), "eve on node1", "a VIP for the shop"))
+    await cluster.change("node1", cluster.with_vip("node1", "192.0.2.103"), "eve on node1", "a VIP for the shop")
 
     assert "192.0.2.103" in first.farm_toml.read_text()
     assert "192.0.2.102" in first.farm_toml.with_name(folder.EDITED).read_text()
     assert any(kind == "configuration.edited" for kind, _ in cluster.events)
     assert any("eve on node1: a VIP for the shop" in text for _, text in cluster.events)
-    assert folder.EDITED in asyncio.run(api_of(first).show()).problems[0]["text"]
+    assert folder.EDITED in (await api_of(first).show()).problems[0]["text"]
     first.farm_toml.with_name(folder.EDITED).unlink()
-    assert not asyncio.run(api_of(first).show()).problems
+    assert not (await api_of(first).show()).problems
 
 
-def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
+async def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
     cluster.away = {"node2"}
     files = cluster.files("node0")
     without = replace(files, farm_toml=files.farm_toml.replace(members(3), members(2)))
     assert without != files
-    asyncio.run(cluster.change("node0", without, "ops", "node2 is removed"))
+    await cluster.change("node0", without, "ops", "node2 is removed")
     cluster.away = set()
-    asyncio.run(cluster.catch_up())
+    await cluster.catch_up()
 
     assert cluster.keepers["node2"].exclusion == "revision 1 of the configuration has no member node2"
     assert cluster.keepers["node1"].exclusion == ""
@@ -423,7 +422,7 @@ def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> None:
         return {NodeId(number): ConfigId(7) for number in range(3)}
 
     removed.heard = all_heard
-    asyncio.run(removed.catch_up(removed.here()[0].members[:1]))
+    await removed.catch_up(removed.here()[0].members[:1])
     assert removed.exclusion == "", "a reload on the others has added it again"
 
 
@@ -470,14 +469,14 @@ async def history(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.parametrize("seeds", [3, pytest.param(12, marks=pytest.mark.long)])
-def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path, seeds: int) -> None:
+async def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path, seeds: int) -> None:
     confirmed = 0
     for seed in range(seeds):
         (home := tmp_path / str(seed)).mkdir()
         cluster = Cluster(home)
         cluster.loss = random.Random(seed)
 
-        done = asyncio.run(history(cluster))
+        done = await history(cluster)
 
         found = [cluster.files(node) for node in cluster.keepers]
         assert found[0] == found[1] == found[2], seed
@@ -486,36 +485,36 @@ def test_no_change_that_was_confirmed_gets_lost(tmp_path: Path, seeds: int) -> N
     assert confirmed > seeds
 
 
-def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
+async def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = cluster.files("node0")
     keeper = cluster.keepers["node0"]
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
+    await cluster.add_vip("node0", "192.0.2.102", confirm_s=60)
     assert 0 < (keeper.confirm_left_s() or 0) <= 60
 
     cluster.away = set(cluster.keepers)  # What was changed may be what servers hear each other by.
     monkeypatch.setattr("farmd.daemon.changes.coordinator.time.time", lambda: 4e9)
-    asyncio.run(cluster.catch_up())  # Also a farmd that cannot start with it does that.
+    await cluster.catch_up()  # Also a farmd that cannot start with it does that.
 
     assert [cluster.files(node) for node in cluster.keepers] == [before] * 3
     assert len({one.newest().rank for one in cluster.keepers.values()}) == 1
     request: Any = None
-    *_, applied, undone = asyncio.run(api_of(keeper)._all(request))["revisions"]
+    *_, applied, undone = (await api_of(keeper)._all(request))["revisions"]
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
     with raises_variant(CHANGE_UNDONE, number=1, cause=keeper.basis().why):
         api_of(keeper)._wanted(ChangeBody(confirm=True), keeper.basis())
 
 
-def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     files = cluster.with_vip("node0", "192.0.2.102")
-    asyncio.run(cluster.change("node0", files, "ops", "a test", confirm_s=60))
+    await cluster.change("node0", files, "ops", "a test", confirm_s=60)
 
-    asyncio.run(cluster.change("node1", files, "ops", "confirmed", is_verdict=True))
+    await cluster.change("node1", files, "ops", "confirmed", is_verdict=True)
     monkeypatch.setattr("farmd.daemon.changes.coordinator.time.time", lambda: 4e9)
     for one in cluster.keepers.values():
-        asyncio.run(one.take_back_unconfirmed())
+        await one.take_back_unconfirmed()
 
     assert [cluster.files(node) for node in cluster.keepers] == [files] * 3
 
@@ -530,10 +529,10 @@ def test_a_power_cut_in_the_middle_is_made_good_at_the_next_start(cluster: Clust
     assert cluster.files("node0") == files
 
 
-def test_an_older_revision_is_not_installed_because_the_newest_cannot_be_read(cluster: Cluster) -> None:
+async def test_an_older_revision_is_not_installed_because_the_newest_cannot_be_read(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
     for vip in ("192.0.2.102", "192.0.2.103"):
-        asyncio.run(cluster.change("node0", files := cluster.with_vip("node0", vip), "ops", "a test"))
+        await cluster.change("node0", files := cluster.with_vip("node0", vip), "ops", "a test")
     keeper.archive._path(keeper.newest()).write_text("")
 
     assert not folder.finish(keeper.farm_toml, keeper.archive)
@@ -551,7 +550,7 @@ def test_an_edit_that_nobody_has_applied_outlives_a_restart(cluster: Cluster) ->
     assert farm_toml.read_text() == edited
 
 
-def test_a_revision_that_found_the_disk_full_is_put_in_its_place_later(
+async def test_a_revision_that_found_the_disk_full_is_put_in_its_place_later(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was on the disk of /var already, and counted as taken."""
@@ -564,39 +563,41 @@ def test_a_revision_that_found_the_disk_full_is_put_in_its_place_later(
         put(files, farm_toml, own)
 
     monkeypatch.setattr(folder, "put", put_if_there_is_room)
-    _, later = asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    _, later = await cluster.change("node0", files, "ops", "a test")
     assert later == ["node1"]
     with pytest.raises(FarmError, match="No space left"):
-        asyncio.run(cluster.change("node1", files, "ops", "or it would go back to the old files everywhere"))
+        await cluster.change("node1", files, "ops", "or it would go back to the old files everywhere")
     is_full = False
     late.farm_toml.write_text(f"# ours\n{late.farm_toml.read_text()}")
-    asyncio.run(late._finish())
+    await late._finish()
     assert cluster.files("node1") == files
     assert "# ours" in late.farm_toml.with_name(folder.EDITED).read_text()
 
 
-def test_a_mistake_in_one_servers_own_table_keeps_nobody_from_changing_anything(cluster: Cluster) -> None:
+async def test_a_mistake_in_one_servers_own_table_keeps_nobody_from_changing_anything(cluster: Cluster) -> None:
     keeper = cluster.keepers["node1"]
     good = f'{keeper.farm_toml.read_text()}state_dir = "state"\n'
     keeper.farm_toml.write_text(good)
     folder.note_used(keeper.here()[0])
     keeper.farm_toml.write_text(f'{good}attach_mode = "sideways"\n')
     files = cluster.with_vip("node0", "192.0.2.102")
-    _, later = asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    _, later = await cluster.change("node0", files, "ops", "a test")
     assert (later, keeper.here()[1]) == ([], files)
     assert "sideways" in keeper.farm_toml.with_name(folder.EDITED).read_text()
 
 
 @pytest.mark.parametrize("maker", ["node0", "node1"])
 @pytest.mark.parametrize("edit", ['name = "node2"', 'name = "nod1"', 'name = "node1"\ninterfaces = ["eth99"]'])
-def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(cluster: Cluster, maker: str, edit: str) -> None:
+async def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(
+    cluster: Cluster, maker: str, edit: str
+) -> None:
     """Or the server would start again as another member."""
     keeper = cluster.keepers["node1"]
     keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
     folder.note_used(keeper.here()[0])
     keeper.farm_toml.write_text(wrong := good.replace('[node]\nname = "node1"', f"[node]\n{edit}"))
     files = cluster.with_vip("node0", "192.0.2.102")
-    _, later = asyncio.run(cluster.change(maker, files, "ops", "a test"))
+    _, later = await cluster.change(maker, files, "ops", "a test")
     assert (later, keeper.farm_toml.read_text()) == ([], with_own(files.farm_toml, good))
     assert keeper.farm_toml.with_name(folder.EDITED).read_text() == wrong
 
@@ -610,7 +611,7 @@ def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(cluster: 
         ('pin_dir = "/sys/fs/bpf/other"', True),
     ],
 )
-def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
+async def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
     cluster: Cluster, edit: str, has_left: bool
 ) -> None:
     """After `farmctl leave` the server has none, and such an edit is what the documents ask for."""
@@ -624,48 +625,46 @@ def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
     with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this server'):
         api._wanted(ChangeBody(), keeper.basis())
     files = cluster.with_vip("node0", "192.0.2.102")
-    asyncio.run(cluster.change("node0", files, "ops", "a test"))
+    await cluster.change("node0", files, "ops", "a test")
     assert keeper.farm_toml.read_text() == with_own(files.farm_toml, edited if has_left else good)
     assert has_left or keeper.farm_toml.with_name(folder.EDITED).read_text() == edited
 
 
-def test_nobody_examines_the_own_table_while_there_is_nothing_to_install(
+async def test_nobody_examines_the_own_table_while_there_is_nothing_to_install(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """farmd looks every ten seconds whether a revision is left to install."""
     monkeypatch.setattr("farmd.daemon.changes.files._table_to_keep", lambda *_: pytest.fail("it was examined"))
-    asyncio.run(cluster.keepers["node0"]._finish())
+    await cluster.keepers["node0"]._finish()
 
 
-def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> None:
+async def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> None:
     keeper = cluster.keepers["node1"]
     folder.note_used(replace(keeper.here()[0], state_dir=keeper.farm_toml.with_name("state")))
     keeper.farm_toml.write_text(f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    await cluster.add_vip("node0", "192.0.2.102")
     assert keeper.farm_toml.read_text().endswith('state_dir = "state"\n')
     assert not keeper.farm_toml.with_name(folder.EDITED).exists()
 
 
 @pytest.mark.parametrize("is_in_force", [False, True])
-def test_a_start_takes_edited_files_as_revision_0_only_if_they_are_in_force(
+async def test_a_start_takes_edited_files_as_revision_0_only_if_they_are_in_force(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_in_force: bool
 ) -> None:
     """Or `diff` would not show the edit, and no undo would take it back."""
-    keeper, before, edit = (
-        cluster.keepers["node0"],
-        cluster.files("node0"),
-        cluster.with_vip("node0", "192.0.2.102"),
-    )
+    keeper = cluster.keepers["node0"]
+    before = cluster.files("node0")
+    edit = cluster.with_vip("node0", "192.0.2.102")
     folder.put(edit, keeper.farm_toml)
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
     folder.put(later := cluster.with_vip("node0", "192.0.2.103"), keeper.farm_toml)  # While farmd starts.
     monkeypatch.setattr(keeper, "take_back_unconfirmed", AsyncMock(side_effect=EOFError))  # The start's last step.
     with pytest.raises(EOFError):
-        asyncio.run(ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=is_in_force).run())
+        await ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=is_in_force).run()
     assert (keeper.basis().files, cluster.files("node0")) == (edit if is_in_force else before, later)
 
 
-def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with(cluster: Cluster) -> None:
+async def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
     farm_toml, edited = keeper.farm_toml, keeper.farm_toml.with_name(folder.EDITED)
     farm_toml.write_text(f'{farm_toml.read_text()}state_dir = "state"  # ours\n')
@@ -682,7 +681,7 @@ def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with(clust
     assert edited.read_text().endswith("[[vip\n")
     assert (keeper.here()[1], keeper.here()[0].state_dir) == (text, before.state_dir)
 
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    await cluster.add_vip("node0", "192.0.2.102")
     assert folder.go_back(farm_toml, RevisionArchive(before.state_dir)) == "", (
         "it was applied, and farmd will come up with it"
     )
@@ -787,7 +786,7 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     assert "node1" not in files.farm_toml
 
 
-def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
+async def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     place = f"file:{tmp_path}"
@@ -796,20 +795,20 @@ def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
     stores = chain([FolderStore(tmp_path)], repeat(FolderStore(tmp_path / "not mounted")))
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: next(stores))
     with raises_kind(TIEBREAKER_UNUSABLE, place=place) as caught:
-        asyncio.run(cluster.change("node0", voted, "ops", "a mistake"))
+        await cluster.change("node0", voted, "ops", "a mistake")
     assert caught.value.values["server"] in ("node1", "node2")
     assert "No such file" in caught.value.values["cause"]
     assert cluster.files("node0") == files
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: Mock())  # It makes every swap.
     with pytest.raises(Refused, check=TIEBREAKER_UNSAFE.matches):
-        asyncio.run(cluster.change("node0", voted, "ops", "a careless store"))
+        await cluster.change("node0", voted, "ops", "a careless store")
 
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: FolderStore(tmp_path))
-    assert asyncio.run(cluster.change("node0", voted, "ops", "a store"))[0].number == 1
+    assert (await cluster.change("node0", voted, "ops", "a store"))[0].number == 1
 
 
-def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster: Cluster) -> None:
+async def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster: Cluster) -> None:
     """It makes a certificate for that address some moments after the others ask it there."""
     keeper = cluster.keepers["node0"]
     api = api_of(keeper)
@@ -824,8 +823,8 @@ def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster: Clust
         await keeper.catch_up(keeper.here()[0].members[1:2])
         return [problem["text"] for problem in (await api.show()).problems]
 
-    assert [asyncio.run(told(ask)) for ask in (refuse, deliver, refuse)] == [[], [], []]
-    assert asyncio.run(told(refuse)) == ["the server at node1's address has a certificate for another address"]
+    assert [await told(ask) for ask in (refuse, deliver, refuse)] == [[], [], []]
+    assert await told(refuse) == ["the server at node1's address has a certificate for another address"]
 
 
 def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -859,14 +858,14 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
     assert back_to(1, new, more) == (new, "back to revision 1")
 
 
-def test_farmd_names_the_files_that_a_timed_undo_keeps(tmp_path: Path) -> None:
+async def test_farmd_names_the_files_that_a_timed_undo_keeps(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, 1)
     api, files = api_of(cluster.keepers["node0"]), cluster.with_vip("node0", "192.0.2.102")
-    asyncio.run(cluster.catch_up())
-    assert asyncio.run(api._current(Mock()))["kept_by_undo"] == []
+    await cluster.catch_up()
+    assert (await api._current(Mock()))["kept_by_undo"] == []
     files = replace(files, keys={"farm.key": KeyRing.new().render()})
-    asyncio.run(cluster.change("node0", files, "ops", "a test", confirm_s=60))
-    assert asyncio.run(api._current(Mock()))["kept_by_undo"] == ["farm.key"]
+    await cluster.change("node0", files, "ops", "a test", confirm_s=60)
+    assert (await api._current(Mock()))["kept_by_undo"] == ["farm.key"]
 
 
 def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> None:
@@ -901,7 +900,7 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
         api._wanted(ChangeBody(remove="node2"), newest)
 
 
-def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cluster) -> None:
+async def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cluster) -> None:
     """farm.toml names three voters already."""
     files = cluster.files("node0")
     without = replace(files, farm_toml=files.farm_toml.replace(members(3), members(2)))
@@ -909,10 +908,10 @@ def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cl
     voter_set = VoterSet(Ballot(7, NodeId(2), BootId(1)), (frozenset({NodeId(2)}),))
     store.write_voter_set(voter_set_text(voter_set))
     with raises_kind(VOTER_CHANGE_UNFINISHED, gone=["node2"]):
-        asyncio.run(cluster.change("node0", without, "ops", "a test"))
+        await cluster.change("node0", without, "ops", "a test")
 
     store.write_voter_set(voter_set_text(replace(voter_set, lists=(frozenset(map(NodeId, range(3))),))))
-    assert asyncio.run(cluster.change("node0", without, "ops", "a test"))[0].number == 1
+    assert (await cluster.change("node0", without, "ops", "a test"))[0].number == 1
 
 
 def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ChangeCoordinator) -> None:
@@ -922,27 +921,27 @@ def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ChangeCoordinator) -> Non
     monkeypatch.setattr(keeper.archive, "add", add)
 
 
-def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_once(cluster: Cluster) -> None:
+async def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_once(cluster: Cluster) -> None:
     files = cluster.with_vip("node0", "192.0.2.102")
     with pytest.MonkeyPatch.context() as full:
         for node in ("node1", "node2"):
             fill_disk(full, cluster.keepers[node])
         with raises_kind(TOO_FEW_HAVE_REVISION, reached=0, voters=3, cause=f"on node1 {FULL}; on node2 {FULL}"):
-            asyncio.run(cluster.change("node0", files, "ops", "a test"))
+            await cluster.change("node0", files, "ops", "a test")
     assert cluster.keepers["node0"].newest().number == 0
 
-    assert asyncio.run(cluster.change("node0", files, "ops", "a test"))[1] == []
+    assert (await cluster.change("node0", files, "ops", "a test"))[1] == []
 
 
-def test_a_change_that_only_the_ordering_server_cannot_write_is_called_made(cluster: Cluster) -> None:
+async def test_a_change_that_only_the_ordering_server_cannot_write_is_called_made(cluster: Cluster) -> None:
     files = cluster.with_vip("node0", "192.0.2.102")
     with pytest.MonkeyPatch.context() as full:
         fill_disk(full, cluster.keepers["node0"])
         full.setattr(cluster.keepers["node0"], "_reload", lambda: pytest.fail("it has nothing new to read"))
-        made = asyncio.run(cluster.keepers["node0"].change(lambda _: (files, "a test"), "ops"))
+        made = await cluster.keepers["node0"].change(lambda _: (files, "a test"), "ops")
     assert (made.later, made.failures) == (["node0"], ["on node0 it cannot be written: No space left on device"])
 
-    asyncio.run(cluster.catch_up())
+    await cluster.catch_up()
     assert all(cluster.files(node) == files for node in cluster.keepers)
 
 
@@ -955,65 +954,71 @@ def test_apply_does_not_call_a_revision_in_force_that_this_server_lacks(monkeypa
         progress.run(wait_in_force(session, 5))
 
 
-def test_a_change_that_no_server_can_write_is_not_called_made(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_change_that_no_server_can_write_is_not_called_made(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster = Cluster(tmp_path, 1)
-    asyncio.run(cluster.catch_up())
+    await cluster.catch_up()
     fill_disk(monkeypatch, cluster.keepers["node0"])
     with pytest.raises(FarmError, match="apply it again"):
-        asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", alone=True))
+        await cluster.add_vip("node0", "192.0.2.102", alone=True)
 
 
-def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(tmp_path: Path) -> None:
+async def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_when_it_has_room(
+    tmp_path: Path,
+) -> None:
     cluster = Cluster(tmp_path)
     late = cluster.keepers["node2"]
     cluster.away = {"node2"}
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    await cluster.add_vip("node0", "192.0.2.102")
     cluster.away = set()
     with pytest.MonkeyPatch.context() as full:
         fill_disk(full, late)
-        asyncio.run(cluster.catch_up())
+        await cluster.catch_up()
     assert late.unfit is not None
     assert "No space left" in late.unfit[1]
 
     with pytest.MonkeyPatch.context() as full:
         fill_disk(full, late)
-        asyncio.run(late.keep_up([]))
-    asyncio.run(late.keep_up([]))
+        await late.keep_up([])
+    await late.keep_up([])
     assert late.archive.newest() is not None
-    asyncio.run(late.catch_up(late.here()[0].members[:1]))
+    await late.catch_up(late.here()[0].members[:1])
     assert late.newest().number == 1
 
 
-def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """So `farmctl remove` goes on when it is run again, and can name the disk."""
     cluster = Cluster(tmp_path, 4)
-    asyncio.run(cluster.catch_up())
+    await cluster.catch_up()
     first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))
     apis = [api_of(keeper) for keeper in (first, full, removed)]
     fill_disk(monkeypatch, full)
     files, why = apis[0]._wanted(ChangeBody(remove="node3"), first.newest())
     with raises_kind(TOO_FEW_HAVE_REVISION, reached=2, voters=4, cause=f"on node1 {FULL}"):
-        asyncio.run(cluster.change("node0", files, "ops", why))
+        await cluster.change("node0", files, "ops", why)
     for keeper in (full, removed):
-        asyncio.run(keeper._fetch(first.here()[0].me))
+        await keeper._fetch(first.here()[0].me)
 
     request: Any = None
-    said = [asyncio.run(api._current(request)) for api in apis]
+    said = [await api._current(request) for api in apis]
     assert said[0]["former"] == ["node3"]
     assert [one["why_behind"] for one in said] == ["", "it cannot be written: No space left on device", ""]
 
 
-def test_servers_that_are_heard_but_do_not_answer_are_not_called_away(cluster: Cluster) -> None:
+async def test_servers_that_are_heard_but_do_not_answer_are_not_called_away(cluster: Cluster) -> None:
     cluster.away = {"node1", "node2"}
     files = cluster.with_vip("node0", "192.0.2.102")
     cluster.keepers["node0"].heard = AsyncMock(return_value=[0, 2])
     with raises_kind(ONLY_HEARTBEATS, nodes=["node2"], port=4807) as refusal:
-        asyncio.run(cluster.change("node0", files, "ops", "a test"))
+        await cluster.change("node0", files, "ops", "a test")
     assert "--alone" not in refusal.value.next_step
 
     cluster.keepers["node0"].heard = AsyncMock(return_value=[0])
     with raises_kind(TOO_FEW_REACHED, reached=1, voters=3):
-        asyncio.run(cluster.change("node0", files, "ops", "a test"))
+        await cluster.change("node0", files, "ops", "a test")
 
 
 def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_names_a_way_out(
@@ -1044,19 +1049,19 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
     assert api._find_former() == ["node5"]
 
 
-def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Cluster) -> None:
+async def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Cluster) -> None:
     config, files = cluster.keepers["node0"].here()
     shown = []
     for step in KeyStep:
         files = after(step, files, Mock())
         nodes = ClusterNodes(config, KeyRing.parse(files.keys["farm.key"], config.key_file))
-        shown.append([problem["text"] for problem in asyncio.run(nodes.show()).problems])
+        shown.append([problem["text"] for problem in (await nodes.show()).problems])
     warning = "a change of the cluster's keys is unfinished: the old keys still work"
     assert shown == [[warning], [warning], []]
 
 
-def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_aside(cluster: Cluster) -> None:
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
+async def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_aside(cluster: Cluster) -> None:
+    await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     keeper = cluster.keepers["node1"]
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
     keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
@@ -1067,15 +1072,15 @@ def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_aside(clus
     )
 
 
-def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
+async def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     new = Newcomer(Cluster(tmp_path, 1), tmp_path, monkeypatch)
-    asyncio.run(new.join())
+    await new.join()
     assert len(new.keeper.here()[0].voters) == 2
 
 
-def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room(
+async def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     apis = {name: api_of(keeper) for name, keeper in cluster.keepers.items()}
@@ -1093,21 +1098,18 @@ def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room
             await cluster.catch_up()
         return [problem["text"] for api in apis.values() for problem in (await api.show()).problems]
 
-    async def scenario() -> None:
-        why = "it cannot be written: No space left on device"
-        with pytest.MonkeyPatch.context() as full:
-            fill_disk(full, cluster.keepers["node2"])
-            edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
-            assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request, ChangeBody(**edit)))["text"]
-            assert await told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
-        assert await told() == []
-
     monkeypatch.setattr(cluster, "deliver", by_api)
-    asyncio.run(scenario())
+    why = "it cannot be written: No space left on device"
+    with pytest.MonkeyPatch.context() as full:
+        fill_disk(full, cluster.keepers["node2"])
+        edit = {"farm_toml": f"# ours\n{cluster.files('node0').farm_toml}"}
+        assert f"but node2: on node2 {why}." in (await apis["node0"]._change(request, ChangeBody(**edit)))["text"]
+        assert await told() == [f"node2 cannot take the newest revision of the configuration: {why}"] * 3
+    assert await told() == []
 
 
 @pytest.mark.parametrize("serves", [True, False])
-def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
+async def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, serves: bool
 ) -> None:
     keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
@@ -1115,7 +1117,7 @@ def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
     api = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
     cluster.away.add("node2")
-    said = asyncio.run(api._change(request, ChangeBody(farm_toml=text)))["text"]
+    said = (await api._change(request, ChangeBody(farm_toml=text)))["text"]
     assert ("If farmd is stopped on node2, start it" in said, "before they serve again" in said) == (serves, not serves)
 
 
@@ -1126,71 +1128,70 @@ def test_a_lost_key_file_is_named(cluster: Cluster) -> None:
         folder.read(config)
 
 
-def test_a_change_brings_a_lost_key_file_back_and_takes_its_loss_for_no_edit(cluster: Cluster) -> None:
+async def test_a_change_brings_a_lost_key_file_back_and_takes_its_loss_for_no_edit(cluster: Cluster) -> None:
     config = cluster.keepers["node1"].here()[0]
     config.path.write_text(f'{config.path.read_text()}state_dir = "state"\n')
     folder.note_used(cluster.keepers["node1"].here()[0])
     config.key_file.unlink()
-    _, later = asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test"))
+    _, later = await cluster.add_vip("node0", "192.0.2.102")
     assert (later, config.key_file.read_text()) == ([], KEY)
     assert "configuration.edited" not in dict(cluster.events)
 
 
-def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Cluster) -> None:
+async def test_the_newest_revision_has_the_warnings_of_its_change(cluster: Cluster) -> None:
     files = cluster.files("node0")
     for port in (80, 81):
         text = f"{files.farm_toml}[[rule]]\nport = {port}\n"
         text += 'name = "web"\nvip = "192.0.2.100"\nprotocol = "tcp"\n'
-        made, _ = asyncio.run(cluster.change("node0", replace(files, farm_toml=text), "ops", "a test"))
-    said = asyncio.run(api_of(cluster.keepers["node0"])._one(Mock(path_params={"number": made.number})))
+        made, _ = await cluster.change("node0", replace(files, farm_toml=text), "ops", "a test")
+    said = await api_of(cluster.keepers["node0"])._one(Mock(path_params={"number": made.number}))
     assert "Nobody will serve this any more" in said["with_warnings"].removeprefix(said["difference"])
 
 
 @pytest.mark.parametrize("late", ["node1", "node2"])
-def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(cluster: Cluster, late: str) -> None:
-    pair = b'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\n'
+async def test_a_module_is_not_added_again_while_a_server_has_its_earlier_mirror(cluster: Cluster, late: str) -> None:
     without = cluster.files("node1")
-    files = replace(without, modules={"shop/module.toml": StoredFile(MODULE.replace(b'mode = "farm"\n', pair))})
-    asyncio.run(cluster.change("node1", files, "ops", "added"))
+    files = replace(without, modules={"shop/module.toml": StoredFile(MIRROR_MODULE)})
+    await cluster.change("node1", files, "ops", "added")
     mirror = cluster.keepers[late].farm_toml.parent / "state/mirrors/shop"
     mirror.mkdir(parents=True)
     (mirror / "mirror.toml").touch()
     (mirror / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
-    asyncio.run(cluster.change("node1", replace(files, farm_toml=f"# edited\n{files.farm_toml}"), "ops", "edited"))
+    await cluster.change("node1", replace(files, farm_toml=f"# edited\n{files.farm_toml}"), "ops", "edited")
     cluster.away = {"node2"}
-    asyncio.run(cluster.change("node1", without, "ops", "removed"))
+    await cluster.change("node1", without, "ops", "removed")
     cluster.away = set()
 
     with raises_kind(FORMER_MIRROR_EXISTS, server=late):
-        asyncio.run(cluster.change("node1", files, "ops", "too early"))
+        await cluster.change("node1", files, "ops", "too early")
     (mirror / "mirror.toml").unlink()
-    assert asyncio.run(cluster.change("node1", files, "ops", "added again"))[0].number == 4
+    assert (await cluster.change("node1", files, "ops", "added again"))[0].number == 4
 
 
-def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> None:
+async def test_a_trial_changes_nothing_and_leaves_no_lock(cluster: Cluster) -> None:
     files = replace(cluster.files("node1"), modules={"shop/module.toml": StoredFile(MODULE)})
-    asyncio.run(cluster.change("node1", files, "ops", "a trial", is_trial=True))
+    await cluster.change("node1", files, "ops", "a trial", is_trial=True)
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
-    assert asyncio.run(cluster.change("node2", files, "ops", "a change"))[0].number == 1
+    assert (await cluster.change("node2", files, "ops", "a change"))[0].number == 1
 
 
-def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_diff_and_apply_name_an_edit_of_the_own_table(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper, request = cluster.keepers["node0"], AsyncMock()
     request.state.caller = Caller("ops", AccessRole.ADMIN)
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "a VIP"))
+    await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     api = api_of(keeper)
-    assert asyncio.run(api._compare(request, DifferenceBody()))["node_edit"] == ""
+    assert (await api._compare(request, DifferenceBody()))["node_edit"] == ""
     for edit, fate in (('{}api_socket = "other.sock"\n', "is not in force"), ("# more\n{}", "comes into force")):
         keeper.farm_toml.write_text(edit.format(keeper.farm_toml.read_text()))
         said = f"[node] has changed on node0: api_socket. That {fate}"
-        assert said in asyncio.run(api._compare(request, DifferenceBody()))["node_edit"]
-        assert said in asyncio.run(api._change(request, ChangeBody()))["text"]
+        assert said in (await api._compare(request, DifferenceBody()))["node_edit"]
+        assert said in (await api._change(request, ChangeBody()))["text"]
 
 
 @pytest.mark.parametrize("more", ["", "# more\n"])
-def test_status_advises_no_rollback_of_a_mere_rename(cluster: Cluster, more: str) -> None:
+async def test_status_advises_no_rollback_of_a_mere_rename(cluster: Cluster, more: str) -> None:
     keeper = cluster.keepers["node0"]
     keeper.farm_toml.write_text(more + keeper.farm_toml.read_text().replace("node0", "web0"))
     keeper.archive.add(keeper.newest().next(cluster.files("node0"), "2099-01-01T00:00:00.000Z", "ops", "a name", 60))
-    (problem,) = asyncio.run(api_of(keeper).show()).problems
+    (problem,) = (await api_of(keeper).show()).problems
     assert ("rollback" in problem["next_step"], problem["order"]) == (bool(more), "confirm")

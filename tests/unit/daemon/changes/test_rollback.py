@@ -59,7 +59,7 @@ def waiting(tmp_path: Path) -> Cluster:
     """Revision 2 waits for its confirmation."""
     made = Cluster(tmp_path)
     for vip, confirm_s in (("192.0.2.101", 0), ("192.0.2.102", 60)):
-        asyncio.run(made.change("node0", made.with_vip("node0", vip), "ops", "a test", confirm_s=confirm_s))
+        asyncio.run(made.add_vip("node0", vip, confirm_s=confirm_s))
     return made
 
 

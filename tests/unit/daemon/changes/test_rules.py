@@ -178,7 +178,7 @@ def test_only_a_verdict_follows_a_change_that_waits_for_one(
     """Any other revision would cancel the undo."""
     cluster = started(tmp_path)
     new, api = Newcomer(cluster, tmp_path, monkeypatch), api_of(cluster.keepers["node1"])
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.102"), "ops", "a test", confirm_s=60))
+    asyncio.run(cluster.add_vip("node0", "192.0.2.102", confirm_s=60))
 
     request = Mock(**{"state.caller": Caller("eve", AccessRole.ADMIN)})
     with raises_kind(AWAITS_CONFIRMATION, number=1, by="ops"):

@@ -43,7 +43,7 @@ def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM)
 
 
 @pytest.mark.parametrize("node", ["node2", "node3"])
-def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
+async def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     node: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(FarmConfig, "single", frozenset({"heavy"}))
@@ -51,49 +51,49 @@ def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
     backend, _ = backend_of(farms.report(view), AsyncMock())
     monkeypatch.setattr(backend, "_command", AsyncMock(side_effect=lambda text, _: {"text": text}))
-    text = asyncio.run(backend.drain(node, force=True, reason=None))["text"]
+    text = (await backend.drain(node, force=True, reason=None))["text"]
     assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 
 
-def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:
+async def test_a_drain_that_is_refused_here_goes_to_the_node_which_knows_its_modules() -> None:
     call = AsyncMock(return_value=MagicMock(data={"accepted": True, "text": "node2 takes no new clients"}))
     backend, _ = backend_of(seen({}, drained=frozenset({ONE, THREE})), call)
-    assert asyncio.run(backend.drain("node2", force=False, reason="fan"))["text"] == "node2 takes no new clients"
+    assert (await backend.drain("node2", force=False, reason="fan"))["text"] == "node2 takes no new clients"
     call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/drain", {"reason": "fan"})
 
     call.side_effect = _SILENT
     with raises_variant(LAST_NODE):
-        asyncio.run(backend.drain("node2", force=False, reason=None))
+        await backend.drain("node2", force=False, reason=None)
 
 
 @pytest.mark.parametrize("role", [Role.NODE, Role.WITNESS])
-def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
+async def test_ready_calls_a_server_back_that_has_left(role: Role) -> None:
     config = replace(FARM, members=tuple(replace(one, role=role) if one.id == TWO else one for one in FARM.members))
     call = AsyncMock()
     backend, ask = backend_of(seen({TWO: MemberState.LEFT}), call, config)
-    asyncio.run(backend.ready("node2"))
+    await backend.ready("node2")
     call.assert_awaited_once_with("node2", "POST", "/v1/members/node2/ready", {})
     assert ask.await_count == (role is Role.NODE), "a node may have been drained, too"
 
     call.side_effect = _SILENT
     with raises_kind(CANNOT_CALL_BACK, node="node2"):
-        asyncio.run(backend.ready("node2"))
+        await backend.ready("node2")
 
     call.side_effect = error_of("config", "farm.toml:39:9", "this is not TOML", "Correct the line")
     with pytest.raises(FarmError, match=r"node2: farm.toml:39:9: this is not TOML. Correct the line"):
-        asyncio.run(backend.ready("node2"))
+        await backend.ready("node2")
 
 
-def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_weight_is_not_set_for_a_module_that_one_node_serves_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """That would give a database's clients to a server without the database."""
     groups = tuple(replace(FARM.groups[0], name=name, index=at) for at, name in enumerate(("web", "db", "mail")))
     monkeypatch.setattr(FarmConfig, "single", frozenset({"db"}))
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", ordered := AsyncMock())
     backend, _ = backend_of(seen({}), AsyncMock(), replace(FARM, groups=groups))
 
-    assert asyncio.run(backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
+    assert (await backend.set_weight("node3", 50, None))["text"] == "node3 has the weight 50"
     with raises_kind(WEIGHT_HAS_NO_EFFECT, groups=["db"]):
-        asyncio.run(backend.set_weight("node3", 50, "db"))
+        await backend.set_weight("node3", 50, "db")
 
     assert [call.args[0].group for call in ordered.await_args_list] == [0, 2]
 
@@ -134,10 +134,10 @@ def test_a_drain_must_leave_a_node_for_a_group_that_only_the_undo_brings_back() 
     check_drain(Snapshot(FARM, seen({}), unserved), FARM.members[ONE])
 
 
-def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_orders_that_are_never_refused_do_not_wait_for_the_archive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk may hang."""
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     monkeypatch.setattr("farmd.daemon.farm_backend.after_undo", lambda _: pytest.fail("the archive was read"))
     backend, _ = backend_of(seen({}), AsyncMock())
-    asyncio.run(backend.drain("node2", force=True, reason=None))
-    asyncio.run(backend.set_weight("node2", 50, None))
+    await backend.drain("node2", force=True, reason=None)
+    await backend.set_weight("node2", 50, None)

@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
@@ -19,6 +18,7 @@ from farmd.joining.certificates import make_authority
 from farmd.model.nodes import MemberState
 from farmd.revisions.files import AUTHORITY
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config
 
 
@@ -40,11 +40,8 @@ def test_who_was_locked_out_does_not_go_on_alone(tmp_path: Path, monkeypatch: py
             raise PeerError("server", "it is silent", "Start it")
         return shown[0], None
 
-    async def report() -> Any:
-        return SimpleNamespace(peers=[peer])
-
     monkeypatch.setattr(caller, "ask_authority", ask)
-    lockout = Lockout(farm, SimpleNamespace(report=report), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
+    lockout = Lockout(farm, FakeEngine(SimpleNamespace(peers=[peer])), lambda kind, *_: told.append(kind))
 
     def may_be_alone(*pem: str) -> bool:
         shown[:] = pem

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The longest pauses outlast farmd, and are forgotten after a month."""
 
-import asyncio
 from dataclasses import replace
 from datetime import date
+from unittest.mock import AsyncMock
 
 from farmd.cluster.engine.longest_pauses import SeenPauses
 from farmd.daemon.membership.pause_history import PauseHistory, with_seen
@@ -12,22 +12,16 @@ from tests.unit import farms
 MS = 1_000_000
 
 
-def shown_by_a_new_farmd(folder, seen):
-    async def take():
-        return seen
-
-    async def run():
-        history = PauseHistory(replace(farms.config(), state_dir=folder), take)
-        await history.poll()
-        return (await history.show()).data[0]
-
-    return asyncio.run(run())
+async def shown_by_a_new_farmd(folder, seen):
+    history = PauseHistory(replace(farms.config(), state_dir=folder), AsyncMock(return_value=seen))
+    await history.poll()
+    return (await history.show()).data[0]
 
 
-def test_the_next_farmd_goes_on_with_the_record(tmp_path):
+async def test_the_next_farmd_goes_on_with_the_record(tmp_path):
     (tmp_path / "pauses.json").write_text('{"damaged": [1]}')
-    shown_by_a_new_farmd(tmp_path, SeenPauses(10_000 * MS, 40 * MS, 2 * MS))
-    shown = shown_by_a_new_farmd(tmp_path, SeenPauses(5000 * MS, MS, 7 * MS + 1))
+    await shown_by_a_new_farmd(tmp_path, SeenPauses(10_000 * MS, 40 * MS, 2 * MS))
+    shown = await shown_by_a_new_farmd(tmp_path, SeenPauses(5000 * MS, MS, 7 * MS + 1))
     assert shown["observed_seconds"] == 15
     assert (shown["engine_pause"]["milliseconds"], shown["heartbeat_delay"]["milliseconds"]) == (40, 8)
 

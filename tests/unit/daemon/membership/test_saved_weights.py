@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -25,7 +25,6 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.saved_weights import SavedWeights
-from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
 from farmd.model.nodes import BootId, MemberState, NodeId
@@ -74,50 +73,53 @@ class ObedientEngine(EngineClient):
 
 
 def keeper_of(config: FarmConfig, engine: ObedientEngine, wants_to_leave: Callable[[], bool] = bool) -> SavedWeights:
-    return SavedWeights(config, cast(EngineSupervisor, engine), ConfigStore(config.state_dir), wants_to_leave)
+    return SavedWeights(config, engine, ConfigStore(config.state_dir), wants_to_leave)
 
 
-def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path: Path) -> None:
+@pytest.fixture
+def engine() -> ObedientEngine:
+    return ObedientEngine()
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> FarmConfig:
+    made = farms.config(tmp_path)
+    made.state_dir.mkdir()
+    return made
+
+
+async def test_drains_and_weights_are_on_the_disk_but_not_who_has_a_database(tmp_path: Path) -> None:
     database = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
     config, engine = replace(farms.config(tmp_path), modules=(database,)), ObedientEngine()
     config.state_dir.mkdir()
     store = ConfigStore(config.state_dir)
     engine.elsewhere(kind="depart", member=THREE)
     assert engine.view.drained == {TWO, THREE}, "but node3 may be about to shut down, as all others"
-    assert asyncio.run(keeper_of(config, engine)._save(engine.said))
+    assert await keeper_of(config, engine)._save(engine.said)
     configured = weights_table(config.weights[1])
     assert store.overrides(farms.FILE) == Overrides(frozenset({TWO}), (SET, configured))
     assert store.overrides(ConfigId(1)) == Overrides(frozenset({TWO})), "another configuration has other groups"
     assert ConfigStore(tmp_path / "none").overrides(farms.FILE) == Overrides()
 
 
-def test_a_leave_goes_on_after_a_restart_of_farmd(tmp_path: Path) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
-    supervisor = cast(EngineSupervisor, engine)
-
-    async def scene() -> None:
-        before, after = (Departure(supervisor, config, lambda *_: None) for _ in range(2))
-        before.begin(0.5)
-        await before.has_drained()
-        assert before._task is not None
-        before._task.cancel()
-        keeper = keeper_of(config, engine, lambda: after.is_wanted)
-        after.resume()
-        await keeper._save(engine.said)
-        assert after._task is not None
-        await after._task
-
-    asyncio.run(scene())
+async def test_a_leave_goes_on_after_a_restart_of_farmd(config, engine) -> None:
+    before, after = (Departure(engine, config, lambda *_: None) for _ in range(2))
+    before.begin(0.5)
+    await before.has_drained()
+    assert before._task is not None
+    before._task.cancel()
+    keeper = keeper_of(config, engine, lambda: after.is_wanted)
+    after.resume()
+    await keeper._save(engine.said)
+    assert after._task is not None
+    await after._task
     assert engine.asked == ["depart", "leave"]
     assert engine.leaving
     assert not mark_of(config).exists()
 
 
 @pytest.mark.parametrize("is_drained", [False, True])
-def test_after_a_power_cut_during_a_leave_only_the_drain_of_a_person_is_left(tmp_path: Path, is_drained: bool) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
+def test_after_a_power_cut_during_a_leave_only_the_drain_of_a_person_is_left(config, engine, is_drained: bool) -> None:
     engine.elsewhere(kind="depart")
     if is_drained:
         engine.elsewhere(kind="drain")
@@ -127,32 +129,25 @@ def test_after_a_power_cut_during_a_leave_only_the_drain_of_a_person_is_left(tmp
     assert (ONE in engine.view.drained, engine.view.departures.waiting) == (is_drained, frozenset())
 
 
-def test_ready_ends_a_leave_that_still_waits_for_connections(tmp_path: Path) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
+async def test_ready_ends_a_leave_that_still_waits_for_connections(config, engine) -> None:
     told: list[str] = []
 
-    async def scene() -> None:
-        departure = Departure(cast(EngineSupervisor, engine), config, lambda kind, *_: told.append(kind))
-        departure.begin(3)
-        await asyncio.sleep(1)
-        engine.elsewhere(kind="ready")
-        assert departure._task is not None
-        await departure._task
-        assert list(departure.findings()) == []
-
-    asyncio.run(scene())
+    departure = Departure(engine, config, lambda kind, *_: told.append(kind))
+    departure.begin(3)
+    await asyncio.sleep(1)
+    engine.elsewhere(kind="ready")
+    assert departure._task is not None
+    await departure._task
+    assert list(departure.findings()) == []
     assert engine.asked == ["depart"]
     assert told == ["leave.failed"]
     assert not mark_of(config).exists()
 
 
-async def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(tmp_path: Path) -> None:
-    config, engine = farms.config(tmp_path), ObedientEngine()
-    config.state_dir.mkdir()
+async def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_for(config, engine) -> None:
     modules: list[str] = []
 
-    departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None, lambda: frozenset(modules))
+    departure = Departure(engine, config, lambda *_: None, lambda: frozenset(modules))
     departure.begin(10)
     while not engine.asked:  # noqa: ASYNC110
         await asyncio.sleep(0)
@@ -167,11 +162,9 @@ async def test_a_leave_asks_the_engine_once_in_each_look_and_says_what_it_waits_
 def leave(engine: ObedientEngine, config: FarmConfig, meanwhile: Callable[[], None], *, force: bool = False) -> str:
     """Order a leave, and let farmd start again after `meanwhile`. Returns what it has told."""
     told: list[str] = []
-    config.state_dir.mkdir()
 
     async def scene() -> None:
-        supervisor = cast(EngineSupervisor, engine)
-        before, after = (Departure(supervisor, config, lambda _, text, *__: told.append(text)) for _ in range(2))
+        before, after = (Departure(engine, config, lambda _, text, *__: told.append(text)) for _ in range(2))
         before.begin(3600, force=force)
         await before.has_drained()
         assert before._task is not None
@@ -193,66 +186,57 @@ def lose_node3(engine: ObedientEngine) -> None:
     engine.said = replace(engine.said, peers=(*others, replace(last, state=MemberState.FAILED)))
 
 
-def test_a_leave_is_given_up_if_the_majority_has_come_to_need_this_node(tmp_path: Path) -> None:
-    engine = ObedientEngine()
-    assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), lambda: lose_node3(engine))
+def test_a_leave_is_given_up_if_the_majority_has_come_to_need_this_node(config, engine) -> None:
+    assert "1 of 3 voters would stay" in leave(engine, config, lambda: lose_node3(engine))
     assert engine.asked == ["depart", "stay"]
     assert engine.view.drained == {TWO}
     assert not engine.leaving
 
 
-def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(tmp_path: Path) -> None:
-    engine = ObedientEngine()
-
+def test_a_leave_does_not_count_on_a_node_that_is_about_to_say_goodbye(config, engine) -> None:
     def node3_goes() -> None:
         engine.said = farms.report(replace(engine.view, members=frozenset({ONE, TWO})))
         asyncio.get_running_loop().call_later(1, lose_node3, engine)
 
-    assert "1 of 3 voters would stay" in leave(engine, farms.config(tmp_path), node3_goes)
+    assert "1 of 3 voters would stay" in leave(engine, config, node3_goes)
 
 
-def test_a_leave_without_a_wait_does_not_count_on_a_node_whose_order_came_just_before(tmp_path: Path) -> None:
-    engine = ObedientEngine()
+async def test_a_leave_without_a_wait_does_not_count_on_a_node_whose_order_came_just_before(
+    engine, tmp_path: Path
+) -> None:
     engine.elsewhere(kind="depart", member=THREE)
 
-    async def scene() -> None:
-        asyncio.get_running_loop().call_later(0.5, lose_node3, engine)
-        departure = Departure(cast(EngineSupervisor, engine), farms.config(tmp_path), lambda *_: None)
-        departure.begin(0)
-        assert departure._task is not None
-        await departure._task
-
-    asyncio.run(scene())
+    asyncio.get_running_loop().call_later(0.5, lose_node3, engine)
+    departure = Departure(engine, farms.config(tmp_path), lambda *_: None)
+    departure.begin(0)
+    assert departure._task is not None
+    await departure._task
     assert engine.asked == ["depart", "stay"]
 
 
-def test_a_forced_leave_stays_forced_when_farmd_starts_again(tmp_path: Path) -> None:
-    engine = ObedientEngine()
-    assert leave(engine, farms.config(tmp_path), lambda: lose_node3(engine), force=True) == LEAVES
+def test_a_forced_leave_stays_forced_when_farmd_starts_again(config, engine) -> None:
+    assert leave(engine, config, lambda: lose_node3(engine), force=True) == LEAVES
     assert engine.asked == ["depart", "leave"]
 
 
-def test_ready_ends_a_leave_also_while_farmd_starts_again(tmp_path: Path) -> None:
-    engine = ObedientEngine()
+def test_ready_ends_a_leave_also_while_farmd_starts_again(config, engine) -> None:
     undrained = engine.said
-    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), lambda: setattr(engine, "said", undrained))
+    assert "`farmctl ready`" in leave(engine, config, lambda: setattr(engine, "said", undrained))
     assert engine.asked == ["depart"]
 
 
-def test_ready_ends_a_leave_that_waits_for_its_turn(tmp_path: Path) -> None:
-    engine = ObedientEngine()
+def test_ready_ends_a_leave_that_waits_for_its_turn(config, engine) -> None:
     undrained = engine.said
 
     def ready_comes_late() -> None:
         engine.said = farms.report(replace(engine.view, members=frozenset({ONE, TWO})))
         asyncio.get_running_loop().call_later(0.8, setattr, engine, "said", undrained)
 
-    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready_comes_late)
+    assert "`farmctl ready`" in leave(engine, config, ready_comes_late)
     assert engine.asked == ["depart"]
 
 
-async def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along() -> None:
-    engine = ObedientEngine()
+async def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_view_has_said_so_all_along(engine) -> None:
     done = engine.said
     engine.said = replace(done, is_asking=True)
 
@@ -264,17 +248,16 @@ async def test_an_order_returns_only_when_the_engine_asks_no_more_though_its_vie
 @pytest.mark.parametrize("then", [{"kind": "drain"}, {"kind": "ready", "member": TWO}])
 @pytest.mark.parametrize("drained", [set(), {ONE}, {TWO, THREE}])
 def test_a_ready_on_another_node_ends_a_leave_whatever_follows_it(
-    tmp_path: Path, drained: set[NodeId], then: dict[str, Any]
+    config, engine, drained: set[NodeId], then: dict[str, Any]
 ) -> None:
     """Also if the `ready` ends no drain, because this node was the last one that served."""
-    engine = ObedientEngine()
     with_a_connection(engine, frozenset(drained))
 
     def ready() -> None:
         engine.elsewhere(kind="ready")
         engine.elsewhere(**then)
 
-    assert "`farmctl ready`" in leave(engine, farms.config(tmp_path), ready)
+    assert "`farmctl ready`" in leave(engine, config, ready)
     assert engine.asked == ["depart"]
     assert (ONE in engine.view.drained) == (then["kind"] == "drain")
 
@@ -286,22 +269,21 @@ def with_a_connection(engine: ObedientEngine, drained: frozenset[NodeId]) -> Non
 
 @pytest.mark.parametrize("drained", [{ONE}, {TWO, THREE}])
 def test_a_leave_that_drains_nothing_waits_for_connections_and_outlasts_a_restart(
-    tmp_path: Path, drained: set[NodeId]
+    config, engine, drained: set[NodeId]
 ) -> None:
     """A person has drained the node before. Or all others are drained, as by `--node all leave`."""
-    engine = ObedientEngine()
     with_a_connection(engine, frozenset(drained))
 
     def still_there() -> None:
         assert (engine.asked, engine.view.drained) == (["depart"], frozenset(drained))
 
-    assert leave(engine, farms.config(tmp_path), still_there) == LEAVES
+    assert leave(engine, config, still_there) == LEAVES
     assert engine.asked == ["depart", "leave"]
 
 
 def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) -> None:
     config, engine = farms.config(tmp_path), ObedientEngine()
-    departure = Departure(cast(EngineSupervisor, engine), config, lambda *_: None)
+    departure = Departure(engine, config, lambda *_: None)
     config.state_dir.touch()  # Nothing can be written below a file.
     asyncio.run(departure._is_free(engine.said))
     config.state_dir.unlink()
@@ -312,10 +294,9 @@ def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) ->
 
 @pytest.mark.parametrize("is_asking", [False, True])
 def test_an_order_that_no_view_shows_is_said_to_wait_only_while_the_engine_asks(
-    monkeypatch: pytest.MonkeyPatch, is_asking: bool
+    engine, monkeypatch: pytest.MonkeyPatch, is_asking: bool
 ) -> None:
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.PROMPT_NS", 50_000_000)
-    engine = ObedientEngine()
     engine.said = replace(engine.said, is_asking=is_asking)
     order = engine.submit(SetWeight(ONE, 7, None))
     if is_asking:

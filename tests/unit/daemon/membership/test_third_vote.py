@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -31,6 +30,7 @@ from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.farms import config, report, view
+from tests.unit.waiting import in_background
 
 
 class HangingStore:
@@ -68,15 +68,14 @@ def keeper_of(farm: FarmConfig) -> ThirdVoteController:
     )  # type: ignore[arg-type]
 
 
-def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = HangingStore()
     monkeypatch.setattr(third_vote, "RenewingStore", lambda *_: store)
     monkeypatch.setattr(third_vote, "_ANSWER_S", 0.05)
     (tmp_path / "farm.key").write_text(KeyRing.new().render())
     keeper = keeper_of(replace(config(tmp_path), third_vote="file:/net/votes"))
 
-    async def story() -> None:
-        running = asyncio.create_task(keeper.run())
+    async with asyncio.timeout(30), in_background(keeper.run()):
         for _ in range(40):
             await asyncio.sleep(0.05)
             keeper.wake()
@@ -87,11 +86,6 @@ def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeyp
         while (await keeper.show()).problems:
             keeper.wake()
             await asyncio.sleep(0.05)
-        running.cancel()
-        with suppress(asyncio.CancelledError):
-            await running
-
-    asyncio.run(asyncio.wait_for(story(), 30))
 
 
 def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -205,7 +199,7 @@ def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: 
 
 
 @pytest.mark.parametrize(("state", "keeps_vote"), [(MemberState.LEFT, True), (MemberState.FAILED, False)])
-def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, keeps_vote: bool) -> None:
+async def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, keeps_vote: bool) -> None:
     boots, grants = iter([1, 1, 2]), list[int]()
 
     async def ask(_: str, **grant: int) -> dict[str, int]:
@@ -215,35 +209,32 @@ def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberState, 
 
     engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
     keeper = ThirdVoteController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
-    asyncio.run(keeper._serve(Cupboard()))
+    await keeper._serve(Cupboard())
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
 
 
 @pytest.mark.parametrize("has_engine", [False, True])
-def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_restarted(
+async def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_restarted(
     tmp_path: Path, has_engine: bool
 ) -> None:
     """Before the restart it may have told its peer that it uses the new store."""
     old, new = (MagicMock(config=replace(config(), state_dir=tmp_path, third_vote=f"file:/{one}")) for one in "ab")
     ask = AsyncMock(return_value=report(None))
 
-    async def story() -> bool:
-        change = StoreChange(MagicMock(current=old, newest=new, serving=1 if has_engine else None), ask)
-        if has_engine:
-            await change.may_ask()
-            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
-        return await StoreChange(MagicMock(current=old, newest=old), ask).may_ask()
-
-    assert not asyncio.run(story())
+    change = StoreChange(MagicMock(current=old, newest=new, serving=1 if has_engine else None), ask)
+    if has_engine:
+        await change.may_ask()
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+    assert not (await StoreChange(MagicMock(current=old, newest=old), ask).may_ask())
 
 
-def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_needed(tmp_path: Path) -> None:
+async def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_needed(tmp_path: Path) -> None:
     whole = config()
     two = replace(whole, state_dir=tmp_path, members=whole.members[:2], voters=frozenset(map(NodeId, (0, 1))))
     old, new = (MagicMock(id=view().config_id, config=replace(two, third_vote=f"file:/{one}")) for one in "ab")
     change = StoreChange(MagicMock(current=old, newest=new), AsyncMock(return_value=report(view())))
 
-    assert "still the old store file:/a" in str(asyncio.run(change.finding()))
+    assert "still the old store file:/a" in str(await change.finding())
     assert OLD_STORE_NEEDED() in warnings(old.config, new.config)
 
 

@@ -43,6 +43,17 @@ from tests.unit.findings.worded import mirror_problems
 FALSE = {"full": False, "split": False, "in_sync": False, "trouble": ""}
 
 
+@pytest.fixture
+def mirrors(tmp_path: Path) -> Mirrors:
+    return Mirrors(tmp_path, MagicMock(), MagicMock())
+
+
+def save_wanted(tmp_path: Path) -> None:
+    """Make the folder of a mirror `m` that should run."""
+    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
+    (tmp_path / "m" / WANTED).touch()
+
+
 def test_advice_to_promote_comes_with_its_command() -> None:
     status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
@@ -61,10 +72,8 @@ def test_a_primary_is_not_healthy_while_the_secondarys_disk_is_full(state: dict[
         assert problem["severity"] == severity
 
 
-def test_the_advice_for_a_modules_split_brain_stops_the_application_first(tmp_path: Path) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
-    (tmp_path / "m" / WANTED).touch()
+def test_the_advice_for_a_modules_split_brain_stops_the_application_first(mirrors, tmp_path: Path) -> None:
+    save_wanted(tmp_path)
     process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
     process.ask.return_value = {"data": FALSE | {"name": "m", "role": "waiting", "why": "", "split": True}}
 
@@ -84,8 +93,7 @@ async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -
 
     told = MagicMock()
     mirrors = Mirrors(tmp_path, MagicMock(), told)
-    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
-    (tmp_path / "m" / WANTED).touch()
+    save_wanted(tmp_path)
     mirrors.subscribe("m", MirrorsModule(("node3", "node2")))
     process = mirrors._processes["m"] = AsyncMock(failure=None, hangs=False)
     why = "node 2 is being brought up to date"
@@ -125,11 +133,11 @@ async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -
         (DaemonUnreachable, "mirror m does not run: it was killed"),
     ],
 )
-def test_a_silent_mirror_is_not_said_to_have_stopped(tmp_path: Path, error: type[FarmError], text: str) -> None:
+def test_a_silent_mirror_is_not_said_to_have_stopped(
+    mirrors, tmp_path: Path, error: type[FarmError], text: str
+) -> None:
     """It may still be primary, and "does not run" invites a promotion of the other server."""
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
-    (tmp_path / "m" / WANTED).touch()
+    save_wanted(tmp_path)
     ask = AsyncMock(side_effect=error("mirror m", "it did not answer within 1 s", ""))
     mirrors._processes["m"] = AsyncMock(ask=ask, failure=FarmError("mirror m", "it was killed", ""), hangs=False)
 
@@ -138,8 +146,7 @@ def test_a_silent_mirror_is_not_said_to_have_stopped(tmp_path: Path, error: type
 
 
 @pytest.mark.parametrize("has_module", [True, False])
-def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(tmp_path: Path, has_module: bool) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+def test_who_stops_a_modules_mirror_is_told_that_it_starts_again(mirrors, tmp_path: Path, has_module: bool) -> None:
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
     if has_module:
         mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
@@ -182,8 +189,9 @@ def test_an_event_that_farmd_hears_late_says_when_it_happened(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(("peer", "called"), [("192.0.2.2", "node2"), ("198.51.100.2", "the peer (198.51.100.2)")])
-def test_a_mirror_without_a_module_names_servers_and_no_numbers(tmp_path: Path, peer: str, called: str) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+def test_a_mirror_without_a_module_names_servers_and_no_numbers(
+    mirrors, tmp_path: Path, peer: str, called: str
+) -> None:
     members = (Member(NodeId(n), f"node{n}", Role.NODE, (ip_address(f"192.0.2.{n}"),), 1) for n in (1, 2, 3))
     mirrors.servers = ServerNames("node3", tuple(members))
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 2, (Directory("/srv"),), "192.0.2.3:7800", f"{peer}:7800"))
@@ -219,35 +227,34 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
     assert "`farmctl mirror status db`" in why_no_resync(alone)
 
 
-def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(tmp_path: Path) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+async def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(mirrors) -> None:
     mirrors.subscribe("db", MirrorsModule(("ann", "bob")))
     step = "Promote node 2 instead. Or run `farmctl mirror resync NAME` here"
     mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
 
     with pytest.raises(Refused) as caught:
-        asyncio.run(mirrors.command("db", "promote", VerbOptions(by_itself=True)))
+        await mirrors.command("db", "promote", VerbOptions(by_itself=True))
 
     fitted = "Do what `farmctl status` says on bob instead. Or run `farmctl mirror resync db` here: --accept stale"
     assert caught.value.next_step == fitted
 
 
-def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     status = {"name": "m", "role": "primary", "directories": [{"path": "/srv/db"}]}
     outside, answers = symlinks.OutsideData(), asyncio.Queue[tuple[list[str], list[str]]]()
     monkeypatch.setattr(datafolders, "ask", ask := MagicMock(side_effect=lambda *_: answers.get()))
     monkeypatch.setattr(symlinks, "_WAIT_S", 0.01)
     monkeypatch.setattr(symlinks, "_AGAIN_S", 0.0)
 
-    async def look() -> None:
+    async with asyncio.timeout(10):
         assert (await outside.added_to(status, ["m"]), ask.call_count) == (status, 0), "a module searches by itself"
         assert ([await outside.added_to(status, []) for _ in range(3)], ask.call_count) == ([status] * 3, 1)
         for folders in (["/srv/ts"], []):
             answers.put_nowait((folders, []))
             await asyncio.sleep(0)
             assert (await outside.added_to(status, [])).get("outside", []) == folders
-
-    asyncio.run(asyncio.wait_for(look(), 10))
 
 
 def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
@@ -260,14 +267,13 @@ def test_a_stopped_mirror_is_a_warning_unless_a_module_runs_it() -> None:
 @pytest.mark.parametrize(
     ("has_module", "looks", "why"), [(False, 2, "in sync"), (False, 99, "alone"), (True, 2, "alone")]
 )
-def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module: bool, looks: int, why: str) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+async def test_a_start_by_hand_waits_a_moment_for_the_peer(mirrors, has_module: bool, looks: int, why: str) -> None:
     if has_module:
         mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
     alone = {"data": {"role": "waiting", "consistent": True, "peer": {"primary": None}, "why": "alone"}}
     said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
     mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))
-    assert asyncio.run(mirrors._ready("m"))["why"] == why
+    assert (await mirrors._ready("m"))["why"] == why
 
 
 @pytest.mark.parametrize(
@@ -279,27 +285,24 @@ def test_a_start_by_hand_waits_a_moment_for_the_peer(tmp_path: Path, has_module:
     ],
     ids=["its module starts it", "its module cannot", "nobody wants it"],
 )
-def test_a_promotion_waits_only_for_an_agent_that_will_start(tmp_path: Path, module, role: str) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+def test_a_promotion_waits_only_for_an_agent_that_will_start(mirrors, module, role: str) -> None:
     if module is not None:
         mirrors.subscribe("m", module)
     mirrors.status = AsyncMock(side_effect=[{"role": "stopped"}, {"role": "starting"}, {"role": "waiting"}])
     assert asyncio.run(mirrors.started("m"))["role"] == role
 
 
-def test_a_stop_waits_for_the_agent_that_is_being_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
+async def test_a_stop_waits_for_the_agent_that_is_being_started(
+    mirrors, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "m").mkdir()
     monkeypatch.setattr(mirrors, "command", command := AsyncMock())
 
-    async def stop() -> None:
-        async with mirrors._process("m")._starting:
-            stopping = asyncio.create_task(mirrors.stop("m"))
-            await asyncio.sleep(0)
-            command.assert_not_awaited()
-        await stopping
-
-    asyncio.run(stop())
+    async with mirrors._process("m")._starting:
+        stopping = asyncio.create_task(mirrors.stop("m"))
+        await asyncio.sleep(0)
+        command.assert_not_awaited()
+    await stopping
     command.assert_awaited_once()
 
 
@@ -330,10 +333,10 @@ def test_a_start_that_fails_on_the_disk_gets_advice(failure, is_disk) -> None:
 
 
 @pytest.mark.parametrize(("kinds", "node"), [([PEER_LOST], "node2"), ([PEER_LOST, REPLICAS_DIFFER], None)])
-def test_a_mirrors_finding_is_about_the_peer_only_if_nothing_else_is_wrong(tmp_path: Path, kinds, node) -> None:
-    mirrors = Mirrors(tmp_path, MagicMock(), MagicMock())
-    save(tmp_path / "m", MirrorConfig("m", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800"))
-    (tmp_path / "m" / WANTED).touch()
+def test_a_mirrors_finding_is_about_the_peer_only_if_nothing_else_is_wrong(
+    mirrors, tmp_path: Path, kinds, node
+) -> None:
+    save_wanted(tmp_path)
     mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
     findings = [{"code": kind.code, "runbook": "", "values": {}} for kind in kinds]
     status = {"name": "m", "role": "secondary", "node": 1, "why": "", "peer": {"connected": False}}

@@ -17,7 +17,7 @@ from farmd.daemon.mirrors import register_monitor
 from farmd.model.nodes import MemberState
 from farmd.registers.voters import VoterConnections
 from tests.unit import farms
-from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
+from tests.unit.hurried_loop import HurriedLoop, in_hurried_loop, turn_with_the_loop
 
 
 @pytest.mark.parametrize(
@@ -65,27 +65,24 @@ def test_only_a_port_that_stays_closed_while_heartbeats_come_is_an_error(
 
 
 @pytest.mark.parametrize("me", range(3))
-def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(monkeypatch: pytest.MonkeyPatch, me: int) -> None:
+@in_hurried_loop
+async def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(
+    monkeypatch: pytest.MonkeyPatch, me: int
+) -> None:
     module = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv/db",)))
     config = replace(farms.config(), modules=(module,), me=farms.config().members[me])
     troubles = {config.members[2].id: "bad disk"}
 
-    async def story() -> None:
-        watch = register_monitor.RegisterMonitor(
-            config, Path(), AsyncMock(return_value=farms.report(farms.view())), Mock()
-        )
-        running = asyncio.create_task(watch.run())
-        await asyncio.sleep(31)
-        (problem,) = (await watch.show()).problems
-        assert problem["severity"] == "error"
-        assert problem["text"].endswith("node3 cannot vote on whose copy counts: bad disk")
-        troubles.clear()
-        await asyncio.sleep(5)
-        assert (await watch.show()).problems == []
-        assert running.cancel()
-
     turn_with_the_loop(monkeypatch)
     monkeypatch.setattr(register_monitor, "refusal", AsyncMock(return_value=None))
     monkeypatch.setattr(VoterConnections, "failure_of", AsyncMock(side_effect=lambda one, _: troubles.get(one, "")))
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        runner.run(story())
+    watch = register_monitor.RegisterMonitor(config, Path(), AsyncMock(return_value=farms.report(farms.view())), Mock())
+    running = asyncio.create_task(watch.run())
+    await asyncio.sleep(31)
+    (problem,) = (await watch.show()).problems
+    assert problem["severity"] == "error"
+    assert problem["text"].endswith("node3 cannot vote on whose copy counts: bad disk")
+    troubles.clear()
+    await asyncio.sleep(5)
+    assert (await watch.show()).problems == []
+    assert running.cancel()

@@ -13,7 +13,8 @@ from farmd.config.module.reader import parse_module
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.model.unavailability import Unavailability
 from farmd.modules.ocf.calls import AgentEnd
-from tests.unit.hurried_loop import HurriedLoop
+from tests.unit.hurried_loop import in_hurried_loop
+from tests.unit.waiting import in_background
 
 MODULE = 'mode = "light"\nfloating = true\n[[vip]]\naddress = "192.0.2.9"\n[[ocf]]\nagent = "a:ip"\nroutes_vip = true'
 
@@ -41,20 +42,12 @@ class Node:
     def codes(self) -> list[str]:
         return [one.kind.code for one in self.keeper.findings]
 
-    def tell(self, story) -> None:
-        async def run() -> None:
-            task = asyncio.create_task(self.keeper.run())
-            await story()
-            task.cancel()
 
-        with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-            runner.run(run())
-
-
-def test_an_owner_calls_nothing_without_a_lease_and_stops_once_when_it_is_replaced() -> None:
+@in_hurried_loop
+async def test_an_owner_calls_nothing_without_a_lease_and_stops_once_when_it_is_replaced() -> None:
     node = Node()
 
-    async def story() -> None:
+    async with in_background(node.keeper.run()):
         await asyncio.sleep(30)
         assert node.calls == ["start"] + ["monitor"] * 5
         node.calls.clear()
@@ -67,13 +60,12 @@ def test_an_owner_calls_nothing_without_a_lease_and_stops_once_when_it_is_replac
         assert node.calls == ["stop", "probe", "probe"]
         assert node.keeper.have_passed
 
-    node.tell(story)
 
-
-def test_a_route_that_is_undone_again_and_again_is_a_finding_and_is_not_fought_for_at_full_speed() -> None:
+@in_hurried_loop
+async def test_a_route_that_is_undone_again_and_again_is_a_finding_and_is_not_fought_for_at_full_speed() -> None:
     node = Node(monitor=7)
 
-    async def story() -> None:
+    async with in_background(node.keeper.run()):
         await asyncio.sleep(300)
         assert node.codes() == ["route-unconfirmed"]
         assert node.calls.count("start") < 40
@@ -82,20 +74,17 @@ def test_a_route_that_is_undone_again_and_again_is_a_finding_and_is_not_fought_f
         await asyncio.sleep(11)
         assert node.codes() == []
 
-    node.tell(story)
 
-
-def test_a_standby_shows_an_unfit_peer_without_taking_itself_for_unfit() -> None:
+@in_hurried_loop
+async def test_a_standby_shows_an_unfit_peer_without_taking_itself_for_unfit() -> None:
     node = Node(monitor=7)
     node.weights |= {1: 0, 2: 100}
     node.supervisor.machine.runs, node.unwell = False, {3}
 
-    async def story() -> None:
+    async with in_background(node.keeper.run()):
         await asyncio.sleep(10)
         assert [one.values["standby"] for one in node.keeper.findings] == ["node3"]
         assert not node.keeper.unfit()
         node.statuses["monitor"] = 4
         await asyncio.sleep(60)
         assert "insufficient privilege" in node.keeper.unfit()
-
-    node.tell(story)

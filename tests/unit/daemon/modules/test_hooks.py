@@ -51,10 +51,10 @@ def test_hooks_run_in_order_once_for_each_change(tmp_path, group):
     assert said == ["module.script_failed"]
 
 
-def test_a_command_runs_as_its_user(group):
-    assert asyncio.run(CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).poll()) == "NOBODY"
+async def test_a_command_runs_as_its_user(group):
+    assert await CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).poll() == "NOBODY"
 
 
-def test_a_search_for_a_process_does_not_find_the_check_itself(group):
+async def test_a_search_for_a_process_does_not_find_the_check_itself(group):
     with pytest.raises(CheckFailed):
-        asyncio.run(CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).poll())
+        await CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).poll()

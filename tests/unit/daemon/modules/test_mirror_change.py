@@ -82,16 +82,12 @@ async def test_a_primary_waits_for_the_command_and_then_for_the_applications_end
 
 
 @pytest.mark.parametrize("fault", ["the agent had died", "in use"])
-def test_after_a_failure_the_application_starts_with_the_old_layout(tmp_path, fault):
-    async def scene():
-        node = Node(tmp_path, "primary")
-        node.supervisor.machine.runs, node.refusal = False, fault * (fault == "in use")
-        node.mirrors.stop.return_value = {"alone": fault == "in use"}
-        await node.change.begin()
-        await node.steps()
-        return node
-
-    node = asyncio.run(scene())
+async def test_after_a_failure_the_application_starts_with_the_old_layout(tmp_path, fault):
+    node = Node(tmp_path, "primary")
+    node.supervisor.machine.runs, node.refusal = False, fault * (fault == "in use")
+    node.mirrors.stop.return_value = {"alone": fault == "in use"}
+    await node.change.begin()
+    await node.steps()
     assert (load(tmp_path), node.change.holds_application) == (OLD, False)
     assert node.change.data()["failure"]
     assert not (tmp_path / NEXT).exists()
@@ -110,10 +106,10 @@ async def test_a_command_is_forgotten_when_the_other_node_takes_over(tmp_path):
 @pytest.mark.parametrize(
     ("role", "peer_has", "follows"), [("primary", NEW, 1), ("primary", OLD, 0), ("waiting", NEW, 0)]
 )
-def test_a_standby_takes_a_layout_only_from_a_primary_that_has_it(tmp_path, role, peer_has, follows):
+async def test_a_standby_takes_a_layout_only_from_a_primary_that_has_it(tmp_path, role, peer_has, follows):
     node = Node(tmp_path, "waiting", peer_has=peer_has)
     node.peer["role"] = role
-    asyncio.run(node.steps())
+    await node.steps()
     assert len(load(tmp_path).directories) == 1 + follows
 
 
@@ -129,11 +125,11 @@ async def test_an_image_grows_once_after_each_promotion_and_a_failure_is_shown(t
     assert (node.mirrors.command.await_count, node.codes()) == (2, ["image-not-grown"])
 
 
-def test_an_agent_of_the_previous_release_is_refused_before_the_application_stops(tmp_path):
+async def test_an_agent_of_the_previous_release_is_refused_before_the_application_stops(tmp_path):
     node = Node(tmp_path, "primary")
     node.mirrors.command.side_effect = BadRequest("check-change", "no such command", "")
     with pytest.raises(Refused) as caught:
-        asyncio.run(node.change.begin())
+        await node.change.begin()
     assert (caught.value.finding, node.change.holds_application) == ("change-needs-new-agent", False)
 
 

@@ -27,7 +27,6 @@ from farmd.daemon.modules.pair_clients import PairClients, clients_here
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
-from farmd.daemon.runtime.controller import ControllerStatus
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
 from farmd.findings.catalogue.module_commands import (
@@ -93,6 +92,7 @@ STATUS: dict[str, Any] = {
     "peer": {"connected": True, "primary": False},
     "history": [{"node": 2}, {"node": 1}],
 }
+IN_SYNC = STATUS | {"role": "primary", "in_sync": True, "why": ""}
 
 
 def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
@@ -150,6 +150,12 @@ def module_with(
     return module
 
 
+def let_say(engine: FakeEngine, node: NodeId, *by_group: Unavailability) -> None:
+    report = engine.report.return_value
+    peers = tuple(replace(peer, hindered=by_group) if peer.id == node else peer for peer in report.peers)
+    engine.report.return_value = replace(report, peers=peers)
+
+
 _TOLD = [(Unavailability.NONE, Unavailability.NOT_WELL), (Unavailability.NOT_WELL, Unavailability.NONE)]
 
 
@@ -159,15 +165,9 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(
 ) -> None:
     """Else one would hand it over to a node that does not run it."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
-    report = farms.report(farms.view())
-    me, other, third = report.peers
-    peers = (
-        replace(me, hindered=(Unavailability.NONE, here)),
-        replace(other, hindered=(Unavailability.NONE, there)),
-        third,
-    )
-    engine.report.return_value = replace(report, peers=peers)
+    mirrors.status.return_value = IN_SYNC
+    let_say(engine, ME, Unavailability.NONE, here)
+    let_say(engine, OTHER, Unavailability.NONE, there)
     module = module_with(mirrors, keeper, engine)
 
     keeper.machine.wanted = here is not Unavailability.NONE
@@ -186,28 +186,28 @@ def test_the_two_nodes_know_of_each_other_where_the_module_is_stopped(
 
 
 @pytest.mark.parametrize("said", ["mariadb is masked", "", None])
-def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
+async def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_start_it(said: str | None) -> None:
     """None: its farmd does not answer."""
     mirrors, nodes = FakeAgent(), AsyncMock()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = IN_SYNC
     nodes.call.side_effect = [PeerError("node2", "silent", "") if said is None else MagicMock(data={"missing": said})]
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
 
     with raises_kind(SWITCHOVER_CANNOT_START, peer="node2", cause=said) if said else nullcontext():
-        asyncio.run(module.swap())
+        await module.swap()
     assert module._shall_leave is not bool(said)
 
 
-def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted() -> None:
+async def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted() -> None:
     mirrors, nodes = FakeAgent(), AsyncMock()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = IN_SYNC
     mirrors.command.side_effect, nodes.call.return_value.data = Refused("swap", "no", ""), {"missing": ""}
     module = module_with(mirrors, MagicMock(), AsyncMock(), nodes)
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
 
     with pytest.raises(Refused):
-        asyncio.run(module.swap())
+        await module.swap()
     assert not module._shall_leave
     for fault in ("lacks_arbiter", "unwritable"):
         assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
@@ -389,7 +389,7 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
     written = asyncio.Event()
     monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", lambda _: written.wait())
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = IN_SYNC
     view = farms.view()
     engine.report.return_value = farms.report(
         replace(view, drained=frozenset({farms.config().me.id})) if is_drained else view
@@ -407,9 +407,7 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
         await module.swap()
     assert await allowed(module) == [True, True]
     if stops_there:
-        me, other, third = engine.report.return_value.peers
-        peers = (me, replace(other, hindered=(Unavailability.NONE, Unavailability.NOT_WELL)), third)
-        engine.report.return_value = replace(engine.report.return_value, peers=peers)
+        let_say(engine, OTHER, Unavailability.NONE, Unavailability.NOT_WELL)
     written.set()
     await asyncio.sleep(0)
     await asyncio.sleep(0)
@@ -470,15 +468,15 @@ def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> No
     assert [call.args[2].force for call in mirrors.command.call_args_list] == [False, True]
 
 
-def test_a_swap_to_a_server_that_is_off_says_so() -> None:
+async def test_a_swap_to_a_server_that_is_off_says_so() -> None:
     mirrors = FakeAgent()
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": {"connected": False, "primary": None}}
     with raises_kind(SWITCHOVER_STANDBY_AWAY, peer="node2"):
-        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).swap())
+        await module_with(mirrors, MagicMock(), AsyncMock()).swap()
 
 
 @pytest.mark.parametrize("is_wanted", [True, False])
-def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
+async def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_wanted: bool) -> None:
     """`is_wanted`: the mirror has run before."""
     reason, tell, keeper = "/srv: these use it: sh. Stop them", MagicMock(), AsyncMock(waits_for=WaitReason(""))
     config = MirrorConfig("db", "0" * 32, 1, (Directory("/srv"),), "192.0.2.1:7800", "192.0.2.2:7800")
@@ -490,14 +488,11 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
     starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
     mirrors.subscribe("db", MirrorsModule(("node1", "node2"), explains=starter.explains))
 
-    async def story() -> ControllerStatus:
-        await mirrors._process("db").try_to_start()
-        await starter.start()
-        assert (reason in str((await mirrors.show()).problems)) is is_wanted, "a stopped module does not say it"
-        keeper.waits_for = starter.wait_reason
-        return await mirrors.show()
-
-    shown = asyncio.run(story())
+    await mirrors._process("db").try_to_start()
+    await starter.start()
+    assert (reason in str((await mirrors.show()).problems)) is is_wanted, "a stopped module does not say it"
+    keeper.waits_for = starter.wait_reason
+    shown = await mirrors.show()
     module: Any = SECOND | {
         "state": "WAIT",
         "waits_for": starter.wait_reason.why,
@@ -523,32 +518,29 @@ def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, is_want
         ),
     ],
 )
-def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Unavailability, text: str) -> None:
+async def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Unavailability, text: str) -> None:
     mirrors, engine = FakeAgent(), FakeEngine()
     peer = STATUS["peer"] | {"old_application": not there}
     mirrors.status.return_value = STATUS | {"role": "primary", "why": "", "peer": peer}
-    report = farms.report(farms.view())
-    me, other, third = report.peers
-    engine.report.return_value = replace(report, peers=(me, replace(other, hindered=(there, there)), third))
+    let_say(engine, OTHER, there, there)
     module = module_with(mirrors, MagicMock(), engine)
 
-    asyncio.run(module._observe())
+    await module._observe()
 
     assert [one.text for one in module.findings()] == [text]
 
 
 @pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
-def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
+async def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
     """The other node may have taken over while no farmd ran here."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
-    engine.report.return_value = farms.report(farms.view())
     keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
 
     assert ModuleManager._data(host, keeper)["state"] == "WAIT"
-    asyncio.run(module._step())
+    await module._step()
     assert ModuleManager._data(host, keeper)["state"] == shown
 
 
@@ -563,7 +555,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
     clock = MagicMock()
     monkeypatch.setattr("farmd.daemon.modules.pair.time", clock)
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
-    engine.report.return_value, keeper.machine.runs = farms.report(farms.view()), False
+    keeper.machine.runs = False
     module = module_with(mirrors, keeper, engine)
     module._emit_about = tell = MagicMock()
     for now_s in (0, 1, 7):
@@ -576,20 +568,16 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
     )
 
 
-def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
+async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
-    engine.report.return_value = engine.glance.return_value = farms.report(farms.view())
+    mirrors.status.return_value = IN_SYNC
     keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = ModuleManager(farms.config(), engine, MagicMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
-    async def ask_early() -> str:
-        listed, _ = await asyncio.gather(host.modules(), module._step())
-        return listed["modules"][0]["state"]
-
-    assert asyncio.run(ask_early()) == "PRIM"
+    listed, _ = await asyncio.gather(host.modules(), module._step())
+    assert listed["modules"][0]["state"] == "PRIM"
 
 
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
@@ -606,7 +594,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
 @pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "another program listens on port 3306"])
 def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: pytest.MonkeyPatch, reason: str) -> None:
     mirrors, keeper = FakeAgent(), MagicMock()
-    mirrors.status.return_value = STATUS | {"role": "primary", "in_sync": True, "why": ""}
+    mirrors.status.return_value = IN_SYNC
     keeper.config.rules = [ModuleRule("db", ip_address("192.0.2.1"), Protocol.TCP, range(3306, 3307))]
     standby = module_with(mirrors, keeper, AsyncMock())
     standby._machine.state = PairState.SECOND
@@ -630,7 +618,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     assert caught.value.values["cause"].endswith(reason)
     assert "node2" in caught.value.values.get("peer", caught.value.values["cause"])
     set_fault("")
-    mirrors.status.return_value |= {"peer": STATUS["peer"] | {"address": "192.0.2.7:7800"}}
+    mirrors.status.return_value = IN_SYNC | {"peer": STATUS["peer"] | {"address": "192.0.2.7:7800"}}
     monkeypatch.setattr("farmd.daemon.modules.readiness.refusal", knock := AsyncMock(return_value=TimeoutError()))
     with raises_variant(SWITCHOVER_MIRROR_PORT, peer="node2", place="192.0.2.7:7800"):
         asyncio.run(module.swap())
@@ -654,7 +642,7 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
 
 @pytest.mark.parametrize("there", [Unavailability.NOT_WELL, Unavailability.NONE])
 @pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
-def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(
+async def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(
     there: Unavailability, advice: str
 ) -> None:
     mirrors = FakeAgent()
@@ -663,7 +651,7 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
     mirrors.names = lambda: [name]
     mirrors.status.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
 
-    shown = asyncio.run(mirrors.show())
+    shown = await mirrors.show()
 
     (problem,), is_stopped = shown.problems, there is Unavailability.NOT_WELL and "promote" in advice
     assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
@@ -673,11 +661,11 @@ def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion
 @pytest.mark.parametrize(
     ("has_lease", "kind"), [(False, PROMOTION_WITHOUT_LEASE), (True, PROMOTION_WITHOUT_TIEBREAKER)]
 )
-def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, kind) -> None:
+async def test_prim_is_refused_on_a_server_that_is_cut_off(has_lease: bool, kind) -> None:
     mirrors = FakeAgent()
     mirrors.is_replaced.side_effect = Refused("the voters", "they are silent", "Wait")
     with raises_variant(kind):
-        asyncio.run(module_with(mirrors, MagicMock(), AsyncMock()).readiness.refuse_second_primary(has_lease=has_lease))
+        await module_with(mirrors, MagicMock(), AsyncMock()).readiness.refuse_second_primary(has_lease=has_lease)
 
 
 def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:

@@ -33,7 +33,6 @@ from farmd.findings.catalogue.module_commands import (
     MIRROR_PORT_CLOSED,
 )
 from farmd.host import datafolders
-from farmd.model.answers import DirectoriesData
 from farmd.model.nodes import Role
 from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
@@ -75,10 +74,7 @@ def look_at(other: Other, home: Path) -> plan.OtherData:
 def test_an_order_on_the_wrong_server_is_noticed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: int | None, here: int, note: str, loses: str
 ) -> None:
-    async def weigh(directories: object, farm_toml: Path) -> DirectoriesData:
-        return {"bytes": here}
-
-    monkeypatch.setattr(plan, "weigh", weigh)
+    monkeypatch.setattr(plan, "weigh", AsyncMock(return_value={"bytes": here}))
     found = look_at(Other(there), tmp_path)
     assert note in found.note
     assert found.loses.startswith(loses)
@@ -118,19 +114,19 @@ def test_the_other_copy_of_a_removed_mirror_is_not_overwritten_unasked(
     ],
     ids=["open", "registers", "mirror", "the others are off"],
 )
-def test_a_closed_port_is_noticed_first(monkeypatch: pytest.MonkeyPatch, open_ports: set[int], refused) -> None:
+async def test_a_closed_port_is_noticed_first(monkeypatch: pytest.MonkeyPatch, open_ports: set[int], refused) -> None:
     async def lets_through(member: Member, port: int) -> bool:
         return port in open_ports
 
     monkeypatch.setattr(plan, "_lets_through", lets_through)
     with raises_kind(MIRROR_PORT_CLOSED, ports=refused) if refused else nullcontext():
-        asyncio.run(plan.refuse_closed_ports(farms.config(), "node2", 7800))
+        await plan.refuse_closed_ports(farms.config(), "node2", 7800)
 
 
-def test_a_port_on_which_nobody_listens_yet_is_open() -> None:
+async def test_a_port_on_which_nobody_listens_yet_is_open() -> None:
     here = farms.config().members[0]
     closed = replace(here, addresses=(ip_address("127.0.0.1"),))
-    assert asyncio.run(plan._lets_through(closed, 1))
+    assert await plan._lets_through(closed, 1)
 
 
 def test_directories_are_weighed(tmp_path: Path) -> None:
@@ -152,10 +148,10 @@ def test_directories_are_weighed(tmp_path: Path) -> None:
     ("image", "kind", "values"),
     [("100000T", IMAGE_TOO_LARGE, {}), ("55M", IMAGE_TOO_SMALL, {"least_mb": 258}), ("258M", None, {})],
 )
-def test_an_image_fits_on_the_disk_and_leaves_its_data_room(tmp_path: Path, image: str, kind, values) -> None:
+async def test_an_image_fits_on_the_disk_and_leaves_its_data_room(tmp_path: Path, image: str, kind, values) -> None:
     (tmp_path / "table").write_bytes(os.urandom(1 << 20))
     with raises_variant(kind, **values) if kind else nullcontext():
-        asyncio.run(plan.refuse_unfit_image(image, str(tmp_path)))
+        await plan.refuse_unfit_image(image, str(tmp_path))
     assert os.listdir(tmp_path) == ["table"]
 
 
@@ -186,8 +182,8 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
     assert not any("is the same as" in one.cause for one in found)
 
 
-def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> None:
+async def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> None:
     *nodes, third = farms.config().members
     config = replace(farms.config(), members=(*nodes, replace(third, role=Role.WITNESS)))
     with raises_kind(INVALID_STANDBY, cause="a witness only votes, and keeps no copy", remedy="Name node2"):
-        asyncio.run(plan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock()))
+        await plan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock())

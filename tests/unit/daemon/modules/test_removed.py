@@ -136,13 +136,13 @@ def test_an_application_that_nobody_has_stopped_goes_on_without_its_mirror(
 
 
 @pytest.mark.parametrize("has_files", [True, False])
-def test_an_application_is_not_started_while_its_files_are_in_an_image(
+async def test_an_application_is_not_started_while_its_files_are_in_an_image(
     has_files: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(removed, "systemd", units := AsyncMock())
     mirrors = AsyncMock(drop=AsyncMock(return_value=has_files), folder=lambda _: tmp_path)
     former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
-    asyncio.run(former._drop("db", ["redis"]))
+    await former._drop("db", ["redis"])
     assert units.start.called == has_files
 
 

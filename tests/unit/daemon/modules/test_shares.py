@@ -24,7 +24,7 @@ from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
-from tests.unit.hurried_loop import HurriedLoop
+from tests.unit.hurried_loop import in_hurried_loop
 
 ME, GROUP = farms.NODES[0], 1
 SLOW = ModuleConfig("heavy", Path(), slow_start_s=0.4)
@@ -87,27 +87,24 @@ def _quick_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PatientWriter, "do", lambda _, action: action())
 
 
-def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None:
-    async def work() -> None:
-        engine = Weights(tmp_path)
-        (tmp_path / "state").mkdir()
-        engine.shares.want(SLOW, True, "", is_commanded=False)
-        engine.set(50)
-        assert await engine.poll() == 50, "a person's weight looks like a step"
-        engine.set(100)
-        engine.shares.want(SLOW, False, "", is_commanded=False)
-        engine.shares.want(SLOW, True, "", is_commanded=False)
-        assert await engine.poll() < 100
-        engine.farmd().want(SLOW, True, "", is_commanded=False)
-        assert await engine.poll() == 100, "another farmd ends what the last one began"
-        engine.set(40)
-        engine.shares.want(SLOW, True, "", is_commanded=False)
-        assert await engine.poll() < 40
-        await asyncio.sleep(2 * SLOW.slow_start_s)
-        assert await engine.poll() == 40
-
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        runner.run(work())
+@in_hurried_loop
+async def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None:
+    engine = Weights(tmp_path)
+    (tmp_path / "state").mkdir()
+    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.set(50)
+    assert await engine.poll() == 50, "a person's weight looks like a step"
+    engine.set(100)
+    engine.shares.want(SLOW, False, "", is_commanded=False)
+    engine.shares.want(SLOW, True, "", is_commanded=False)
+    assert await engine.poll() < 100
+    engine.farmd().want(SLOW, True, "", is_commanded=False)
+    assert await engine.poll() == 100, "another farmd ends what the last one began"
+    engine.set(40)
+    engine.shares.want(SLOW, True, "", is_commanded=False)
+    assert await engine.poll() < 40
+    await asyncio.sleep(2 * SLOW.slow_start_s)
+    assert await engine.poll() == 40
 
 
 async def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
@@ -171,24 +168,22 @@ async def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_i
     [(False, True, True), (True, True, False), (True, False, False), (AWAY, True, False), (AWAY, False, True)],
 )
 @pytest.mark.parametrize("has_rival", [False, True])
-def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
+async def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_over(
     tmp_path: Path, register: bool | FarmError, other_has_them: bool, takes: bool, has_rival: bool
 ) -> None:
-    async def work() -> list[int]:
-        view, asked = farms.view(), AsyncMock()
-        table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
-        report = farms.report(replace(view, weights=(view.weights[0], table)))
-        engine = FakeEngine(report, asked)
-        pair = Mock(
-            readiness=Mock(is_replaced=AsyncMock(side_effect=[register])), has_rival=AsyncMock(return_value=has_rival)
-        )
-        shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {"heavy": pair}, Mock(), Mock())
-        shares.want(DATABASE, True, "", is_commanded=False)
-        await shares._bring(GROUP, shares._intents["heavy"], report)
-        await shares._tasks.wait()
-        return [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
-
-    assert asyncio.run(work()) == [ME] * (takes and not (has_rival and other_has_them))
+    view, asked = farms.view(), AsyncMock()
+    table = weights_table(dict.fromkeys(farms.NODES, 0) | {farms.NODES[1]: 100 * other_has_them})
+    report = farms.report(replace(view, weights=(view.weights[0], table)))
+    engine = FakeEngine(report, asked)
+    pair = Mock(
+        readiness=Mock(is_replaced=AsyncMock(side_effect=[register])), has_rival=AsyncMock(return_value=has_rival)
+    )
+    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {"heavy": pair}, Mock(), Mock())
+    shares.want(DATABASE, True, "", is_commanded=False)
+    await shares._bring(GROUP, shares._intents["heavy"], report)
+    await shares._tasks.wait()
+    takers = [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
+    assert takers == [ME] * (takes and not (has_rival and other_has_them))
 
 
 def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
@@ -17,6 +16,7 @@ from farmd.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.mirror.datapath import package_update
 from tests.unit.modules import test_supervisor
 from tests.unit.modules.test_supervisor import Units, end
+from tests.unit.waiting import until
 
 make = test_supervisor.make
 
@@ -52,21 +52,15 @@ async def test_a_service_that_its_package_stops_is_started_once_and_counts_no_fa
     await end(supervisor)
 
 
-async def until(condition) -> None:
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110 - the supervisor has no event for it
-            await asyncio.sleep(0.005)
-
-
 @pytest.mark.parametrize(
     "standby", [None, {"packages": {"db": "1"}}, {"packages": {"db": "2"}, "updating": True}], ids=str
 )
-def test_a_database_never_moves_to_an_older_or_unfinished_installation(
+async def test_a_database_never_moves_to_an_older_or_unfinished_installation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, standby
 ) -> None:
     monkeypatch.setattr(updating, "installation", AsyncMock(return_value={"packages": {"db": "2"}}))
     update = ApplicationUpdate(Mock(is_paused=False), tmp_path, Mock())
-    asyncio.run(update.refuse_move({"packages": {"db": "2"}}, "node2"))
+    await update.refuse_move({"packages": {"db": "2"}}, "node2")
 
     with pytest.raises(Refused, check=UPDATE_IN_PLACE.matches):
-        asyncio.run(update.refuse_move(standby, "node2"))
+        await update.refuse_move(standby, "node2")

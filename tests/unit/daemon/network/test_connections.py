@@ -22,7 +22,7 @@ from tests.unit.fake_engine import FakeEngine
 CLIENT = ip_address("203.0.113.7")
 
 
-def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> None:
+async def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> None:
     """The kernel goes on with a dump at a place in a hash chain. If an earlier socket closes, it skips one."""
     engine = FakeEngine()
     census = SocketCensus(farms.config(), bytes(16), engine, Mock())
@@ -31,7 +31,7 @@ def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket() -> 
         patch.object(census, "take", AsyncMock(side_effect=counts)),
         patch.object(census, "_old", Mock(end_overdue=lambda *_: 0)),
     ):
-        asyncio.run(census._count(Mock(at_ns=0, view_since_ns=0, planes=())))
+        await census._count(Mock(at_ns=0, view_since_ns=0, planes=()))
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -16,7 +16,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.net.tcp_probe import refusal
-from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
 from farmd.daemon.network.firewall import FirewallMonitor, others_in_turn, served_ports
@@ -24,6 +23,8 @@ from farmd.doctor import ask_farm, examine
 from farmd.doctor.finding import Diagnosis, Level
 from farmd.findings.verdict import HealthVerdict
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
+from tests.unit.waiting import in_background
 
 NAMES = ("node1", "node3")
 
@@ -34,13 +35,6 @@ class Nodes:
     async def call(self, *_: object, **__: object) -> Any:
         found = [{"rule": "tcp port 81", "served": False, "why": f"{name} is closed", "node": name} for name in NAMES]
         return SimpleNamespace(data={"ports": found})
-
-
-class Engine:
-    """Says that all is well."""
-
-    async def report(self) -> EngineReport:
-        return farms.report(farms.view())
 
 
 def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
@@ -55,12 +49,9 @@ def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     told: list[str] = []
 
     async def look() -> list[str]:
-        watch = FirewallMonitor(config, Engine(), Nodes(), lambda kind, *_: told.append(kind))  # type: ignore[arg-type]
-        running = asyncio.create_task(watch.run())
-        await asyncio.sleep(1.0)
-        running.cancel()
-        with suppress(asyncio.CancelledError):
-            await running
+        watch = FirewallMonitor(config, FakeEngine(), Nodes(), lambda kind, *_: told.append(kind))
+        async with in_background(watch.run()):
+            await asyncio.sleep(1.0)
         return [one.text for one in (await watch.show()).findings]
 
     *problems, here = asyncio.run(look())
@@ -88,10 +79,10 @@ def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.Monkey
     assert problems_with(port, monkeypatch) == []
 
 
-def test_the_service_sees_no_connection() -> None:
+async def test_the_service_sees_no_connection() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.setblocking(False)
-        assert asyncio.run(refusal(ip_address("127.0.0.1"), server.getsockname()[1], 3.0)) is None
+        assert await refusal(ip_address("127.0.0.1"), server.getsockname()[1], 3.0) is None
         with pytest.raises(BlockingIOError):
             server.accept()
 
@@ -131,7 +122,7 @@ def test_a_port_that_nat_passes_on_only_for_the_vip_is_named_as_untested() -> No
     config = replace(whole, me=replace(whole.me, addresses=(ip_address("127.0.0.1"),)), rules=())
 
     async def warnings(port: int) -> list[str]:
-        watch = FirewallMonitor(config, Engine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])  # type: ignore[arg-type]
+        watch = FirewallMonitor(config, FakeEngine(), Nodes(), Mock(), lambda: [Mock(address=farms.VIP4, port=port)])
         await watch._check_ports()
         return [one.text for one in (await watch.show()).findings if one.kind.severity == "warning"]
 
@@ -147,9 +138,9 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
     accepts_itself: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = replace(farms.config(), rules=farms.config().rules[:1])
-    outside = FirewallMonitor(config, Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+    outside = FirewallMonitor(config, FakeEngine(), Nodes(), Mock())
     nodes = Mock()
-    inside = FirewallMonitor(replace(config, me=config.members[1]), Engine(), nodes, Mock())  # type: ignore[arg-type]
+    inside = FirewallMonitor(replace(config, me=config.members[1]), FakeEngine(), nodes, Mock())
 
     async def look(*, is_new: bool) -> list[str]:
         monkeypatch.setattr(firewall, "refusal", knock := AsyncMock(return_value=ConnectionRefusedError()))
@@ -165,10 +156,10 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
 
 
 @pytest.mark.parametrize("second", [True, False])
-def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: bool) -> None:
+async def test_a_mirrors_port_that_is_silent_twice_is_named(monkeypatch: pytest.MonkeyPatch, second: bool) -> None:
     module = ModuleConfig("heavy", Path("heavy"), ModuleMode.MIRROR, pair=PairConfig(NAMES, ("/srv/db",)))
     monkeypatch.setattr(firewall, "_is_dropped", AsyncMock(side_effect=[True, second]))
-    watch = FirewallMonitor(farms.config(), Engine(), Nodes(), Mock())  # type: ignore[arg-type]
+    watch = FirewallMonitor(farms.config(), FakeEngine(), Nodes(), Mock())
 
-    found = asyncio.run(watch._try_mirror(module))
+    found = await watch._try_mirror(module)
     assert (found is not None and "TCP port 7800 of node3" in found.text) is second

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 from unittest.mock import AsyncMock, MagicMock, call
 
 import pytest
@@ -20,7 +20,6 @@ from farmd.daemon.network.host import HostController
 from farmd.daemon.network.listeners import UnservedRules
 from farmd.daemon.runtime import offenders
 from farmd.daemon.runtime.controller import StepResult
-from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
@@ -64,7 +63,7 @@ def test_a_service_is_back_when_somebody_listens_and_not_when_its_clients_have_l
         assert "web" in text
 
     config = replace(farms.config(), rules=(WEB,))
-    rules = UnservedRules(config, None, cast(EngineSupervisor, engine), lambda: there, tell)
+    rules = UnservedRules(config, None, engine, lambda: there, tell)
 
     def look() -> list[str]:
         told.clear()
@@ -92,12 +91,10 @@ def test_all_ports_of_a_dead_application_are_missed_and_told_once(monkeypatch: p
     """A client showed that one of them is dead, and now they all go elsewhere."""
     monkeypatch.setattr(listeners, "refusal", AsyncMock(return_value=ConnectionRefusedError()))
     config, view = farms.config(), farms.view()
-    tell, engine = (
-        MagicMock(),
-        SilentEngine(successor(view, view.ballot, view.members, drained=frozenset({config.me.id}))),
-    )
+    tell = MagicMock()
+    engine = SilentEngine(successor(view, view.ballot, view.members, drained=frozenset({config.me.id})))
     engine.said, engine.known = replace(engine.said, missing={1: 1}), {1, 2, 3}
-    rules = UnservedRules(config, None, cast(EngineSupervisor, engine), list, tell)
+    rules = UnservedRules(config, None, engine, list, tell)
     for _ in range(2):
         asyncio.run(rules.poll())
     assert engine.asked == [("silent", {"rules": [1, 2]})], "`api` is another application"
@@ -111,14 +108,14 @@ def test_all_ports_of_a_dead_application_are_missed_and_told_once(monkeypatch: p
 @pytest.mark.parametrize(
     ("answer", "is_missed"), [(ConnectionRefusedError(), True), (None, False), (TimeoutError(), False)]
 )
-def test_a_service_that_has_never_run_here_is_missed_if_its_port_refuses_connections(
+async def test_a_service_that_has_never_run_here_is_missed_if_its_port_refuses_connections(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, answer: OSError | None, is_missed: bool
 ) -> None:
     """Else this node would refuse its share of the clients, and all of them while the others' service restarts."""
     monkeypatch.setattr(listeners, "refusal", AsyncMock(return_value=answer))
     filter_, config = MagicMock(), replace(farms.config(tmp_path), rules=(WEB,))
-    engine = cast(EngineSupervisor, SilentEngine(farms.view()))
-    asyncio.run(UnservedRules(config, filter_, engine, list, MagicMock()).poll())
+    engine = SilentEngine(farms.view())
+    await UnservedRules(config, filter_, engine, list, MagicMock()).poll()
     assert filter_.generations.set_listened.mock_calls == [call(WEB.index, True)] * is_missed
 
 
@@ -130,7 +127,7 @@ def test_who_says_that_vips_are_at_the_farms_other_virtual_mac_is_named_unless_t
         monkeypatch.setattr(module, "monotonic", lambda: now_s)
     config = farms.config()
     assert config.spare_mac is not None
-    engine = cast(EngineSupervisor, SilentEngine(farms.view()))
+    engine = SilentEngine(farms.view())
     found = AddressConflicts(config, (), engine, lambda *_: None)
     foreign, doubtful = (farms.VIP4, b"foreign"), (farms.VIP4, config.spare_mac)
 
@@ -204,7 +201,7 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("failing", ["look", "rivals"])
-def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
+async def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
     monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     """Its sockets hold the VIPs' multicast groups. Without them a switch that snoops brings no IPv6 client here."""
@@ -216,17 +213,17 @@ def test_a_keeper_that_begins_again_after_a_surprise_listens_again(
     monkeypatch.setattr(keeper._conflicts, "run", AsyncMock(side_effect=surprise))
 
     with pytest.raises(ExceptionGroup) as failed:
-        asyncio.run(asyncio.wait_for(keeper.run(), 30))
+        await asyncio.wait_for(keeper.run(), 30)
 
     assert surprise in failed.value.exceptions
     assert keeper._good is None, "the next look would take the host for set up"
 
 
-def test_a_deaf_node_names_every_way_out() -> None:
+async def test_a_deaf_node_names_every_way_out() -> None:
     keeper = HostController(farms.config(), farms.KEY, None, (), MagicMock(), list, MagicMock())
     keeper._is_deaf = True
 
-    (problem,) = asyncio.run(keeper.show()).problems
+    (problem,) = (await keeper.show()).problems
 
     for way in ("farmctl rollback", 'virtual_mac = "02:fa:12:00:00:03"', 'delivery = "directed"'):
         assert way in problem["next_step"]

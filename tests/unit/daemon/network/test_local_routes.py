@@ -6,25 +6,20 @@ from __future__ import annotations
 import asyncio
 import queue
 from collections.abc import Collection
-from contextlib import suppress
 from dataclasses import replace
-from typing import cast
 
 import pytest
 
 from farmd.daemon.network.local_routes import LocalRoutes
-from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
 from farmd.model.rules import Affinity, Group, Protocol, Rule
 from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
+from tests.unit.waiting import in_background
 
 WEB = Rule(1, "web", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)
 DB = Rule(2, "db", farms.VIP4, Protocol.TCP, 5432, Affinity.CLIENT_IP, 1)
-
-
-class Engine:
-    vips_at = b"\2\0\0\0\0\1"
 
 
 async def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,23 +31,21 @@ async def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypat
 
     monkeypatch.setattr(local_routes, "follow", follow)
     config = replace(farms.config(), groups=(Group(0, "default"), Group(1, "db")), rules=(WEB, DB))
-    engine = Engine()
+    engine = FakeEngine()
+    engine.vips_at = b"\2\0\0\0\0\1"
 
-    modules = LocalRoutes(config, {"db"}, cast(EngineSupervisor, engine), None, lambda *_: None)
-    running = asyncio.create_task(modules.run())
+    modules = LocalRoutes(config, {"db"}, engine, None, lambda *_: None)
 
     async def told() -> tuple[list[str], list[str], bytes | None]:
         return await asyncio.to_thread(asked.get, timeout=30)
 
     usual, spare = engine.vips_at, b"\2\0\0\0\0\0"
-    assert await told() == ([], ["db"], usual)
-    modules.place("db", False)
-    assert await told() == (["db"], [], usual)
-    modules.place("db", True)
-    assert await told() == ([], [], usual)
-    engine.vips_at = spare
-    modules.wake()
-    assert await told() == ([], [], spare)
-    running.cancel()
-    with suppress(asyncio.CancelledError):
-        await running
+    async with in_background(modules.run()):
+        assert await told() == ([], ["db"], usual)
+        modules.place("db", False)
+        assert await told() == (["db"], [], usual)
+        modules.place("db", True)
+        assert await told() == ([], [], usual)
+        engine.vips_at = spare
+        modules.wake()
+        assert await told() == ([], [], spare)

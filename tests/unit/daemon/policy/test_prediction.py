@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who would serve after a command, a failure or a change."""
 
-import asyncio
 from dataclasses import replace
 from unittest.mock import AsyncMock
 
@@ -50,9 +49,9 @@ def test_a_weight_that_a_person_has_set_outlasts_a_new_name_but_not_a_new_number
         ("node1", MemberChange.FAILURE, {"node2": 100, "node3": 100}),
     ],
 )
-def test_the_api_predicts_and_orders_nothing(member, change, weights) -> None:
+async def test_the_api_predicts_and_orders_nothing(member, change, weights) -> None:
     backend, orders = backend_of(farms.report(farms.view(drained=frozenset({TWO, THREE}))), AsyncMock())
-    assert asyncio.run(backend.predict(member, change, 50))["weights"] == {"default": weights, "heavy": weights}
+    assert (await backend.predict(member, change, 50))["weights"] == {"default": weights, "heavy": weights}
     orders.assert_not_called()
 
 

@@ -87,7 +87,7 @@ def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     )
     with raises_kind(TIEBREAKER_UNUSABLE):
         asyncio.run(cluster.change("node0", replace(voted, keys={**voted.keys, CREDENTIALS: "id: x\n"}), "ops", "typo"))
-    asyncio.run(cluster.change("node0", cluster.with_vip("node0", "192.0.2.103"), "ops", "this needs no store"))
+    asyncio.run(cluster.add_vip("node0", "192.0.2.103", "this needs no store"))
 
 
 @pytest.mark.parametrize("config", [AVAILABLE, replace(PAIR, third_vote="etcd://store:2379")], ids=["gateway", "store"])
@@ -182,21 +182,21 @@ def test_a_weight_is_judged_by_the_view_that_it_brings(monkeypatch: pytest.Monke
     weigh(None, "node2", 100)
 
 
-def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_drained_nodes_that_serve_for_an_absent_one_need_its_weight(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock())
     backend, _ = backend_of(seen({THREE: MemberState.FAILED}, frozenset({ONE, TWO})), AsyncMock())
     with raises_variant(LAST_NODE, group="default"):
-        asyncio.run(backend.set_weight("node3", 0, None))
+        await backend.set_weight("node3", 0, None)
 
 
 @pytest.mark.parametrize("is_asked", [True, False])
-def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is_asked: bool) -> None:
+async def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says_so(is_asked: bool) -> None:
     """A reboot is the likely repair, and should give the clients away."""
     answer = MagicMock(data={"problems": []}) if is_asked else Refused("node2", "it does not answer", "Wait")
     backend, _ = backend_of(seen({}), AsyncMock(side_effect=[answer]), AVAILABLE)
     backend.departure._missed_here = lambda: "the gateway"
 
-    assert asyncio.run(backend.departure.unreachable()) == ("" if is_asked else "the gateway does not answer")
+    assert await backend.departure.unreachable() == ("" if is_asked else "the gateway does not answer")
 
 
 def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:

@@ -12,7 +12,7 @@ from farmd.base.errors import DaemonUnreachable
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, OpenFindings, StepResult, keep_running
 from farmd.daemon.server import Daemon
 from farmd.findings.finding import warning
-from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
+from tests.unit.hurried_loop import in_hurried_loop, turn_with_the_loop
 
 SLOW = warning("slow", "{disk} is slow: {cause}", "", after_s=30, logged_as="disk.slow")
 FULL = warning("full", "{disk} is full", "", logged_as="disk.full")
@@ -47,19 +47,16 @@ def _turns_begin_at_zero(monkeypatch):
     turn_with_the_loop(monkeypatch)
 
 
-def run(controller, for_s, *happenings):
+@in_hurried_loop
+async def run(controller, for_s, *happenings):
     """Each of `happenings` is a time and what is called then. Returns what the controller shows at the end."""
 
-    async def story():
-        for at_s, action in happenings:
-            asyncio.get_running_loop().call_later(at_s, action)
-        task = asyncio.create_task(keep_running(controller, controller.emitted))
-        await asyncio.sleep(for_s)
-        assert task.cancel()
-        return await controller.show()
-
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        return runner.run(story())
+    for at_s, action in happenings:
+        asyncio.get_running_loop().call_later(at_s, action)
+    task = asyncio.create_task(keep_running(controller, controller.emitted))
+    await asyncio.sleep(for_s)
+    assert task.cancel()
+    return await controller.show()
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """From conditions to the engine's health flag. `tests/sim/joint` has them in a cluster."""
 
-import asyncio
-
 import pytest
 
 from farmd.daemon.policy.eligibility import MET, decide, unknown, unmet
@@ -36,17 +34,17 @@ def test_unmet_outweighs_unknown_and_unknown_outweighs_met(conditions, said, cha
     assert decide(conditions, Unavailability[said]) == change
 
 
-def test_the_engine_is_told_only_when_it_numbers_the_groups_as_we_do():
+async def test_the_engine_is_told_only_when_it_numbers_the_groups_as_we_do():
     engine = FakeEngine()
     eligibility = Eligibility(farms.config(), engine)
     eligibility.report(1, "disk", PLANNED)
     engine.goes_by_our_config = lambda _: False
-    assert asyncio.run(eligibility.poll()) == 1
+    assert await eligibility.poll() == 1
     engine.ask.assert_not_called()
     del engine.goes_by_our_config
-    asyncio.run(eligibility.poll())
+    await eligibility.poll()
     engine.ask.assert_called_once_with("hinder", group=1, there=True, ordered=True)
-    assert asyncio.run(eligibility.show()).data == [
+    assert (await eligibility.show()).data == [
         {"group": "heavy", "name": "disk", "state": "unmet", "finding": PLANNED.finding.as_problem()}
     ]
 

@@ -18,8 +18,12 @@ import pytest
 from farmd.daemon.runtime.events import EventLog
 
 
-def test_ids_start_at_one_and_go_on_after_a_restart(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+@pytest.fixture
+def log(tmp_path: Path) -> EventLog:
+    return EventLog(tmp_path)
+
+
+def test_ids_start_at_one_and_go_on_after_a_restart(log: EventLog, tmp_path: Path) -> None:
     assert log.last_id == 0
     assert [log.append("a", "first")["id"], log.append("a", "second")["id"]] == [1, 2]
     log.close()
@@ -45,8 +49,7 @@ def test_an_event_carries_its_time_in_utc_and_its_data(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "events.jsonl").read_text()) == event
 
 
-def test_since_gives_the_oldest_first_and_no_more_than_asked(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+def test_since_gives_the_oldest_first_and_no_more_than_asked(log: EventLog) -> None:
     for number in range(1, 8):
         log.append("n", str(number))
 
@@ -54,8 +57,7 @@ def test_since_gives_the_oldest_first_and_no_more_than_asked(tmp_path: Path) -> 
     assert log.since(7, 10) == []
 
 
-def test_a_negative_after_counts_back_from_the_newest(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+def test_a_negative_after_counts_back_from_the_newest(log: EventLog) -> None:
     assert log.since(-2, 10) == []
     for number in range(1, 8):
         log.append("n", str(number))
@@ -64,8 +66,7 @@ def test_a_negative_after_counts_back_from_the_newest(tmp_path: Path) -> None:
     assert len(log.since(-100, 10)) == 7
 
 
-def test_a_reader_of_a_log_that_is_gone_gets_everything(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+def test_a_reader_of_a_log_that_is_gone_gets_everything(log: EventLog) -> None:
     log.append("n", "one")
 
     assert [event["id"] for event in log.since(500, 10)] == [1]
@@ -86,8 +87,7 @@ def test_the_ring_and_the_files_are_bounded(tmp_path: Path) -> None:
     assert again.append("n", "next")["id"] == 36
 
 
-def test_a_torn_last_line_is_dropped_and_the_next_event_is_readable(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+def test_a_torn_last_line_is_dropped_and_the_next_event_is_readable(log: EventLog, tmp_path: Path) -> None:
     log.append("n", "whole")
     log.append("n", "torn")
     log.close()
@@ -114,8 +114,7 @@ def test_a_torn_last_line_is_dropped_and_the_next_event_is_readable(tmp_path: Pa
     ],
     ids=["zeros", "list", "empty", "text-id", "not-utf8", "deep"],
 )
-def test_rubbish_in_the_file_is_passed_over(tmp_path: Path, rubbish: bytes) -> None:
-    log = EventLog(tmp_path)
+def test_rubbish_in_the_file_is_passed_over(log: EventLog, tmp_path: Path, rubbish: bytes) -> None:
     log.append("n", "one")
     log.close()
     with (tmp_path / "events.jsonl").open("ab") as file:
@@ -128,11 +127,6 @@ def test_rubbish_in_the_file_is_passed_over(tmp_path: Path, rubbish: bytes) -> N
     assert [(event["id"], event["text"]) for event in EventLog(tmp_path).since(0, 10)] == [(1, "one"), (2, "two")]
 
 
-def is_lost(log: EventLog) -> bool:
-    """Asked anew each time, where the type checker would go by the last answer."""
-    return log.lost
-
-
 def texts(folder: Path) -> list[str]:
     """What the next daemon will read."""
     log = EventLog(folder)
@@ -140,8 +134,7 @@ def texts(folder: Path) -> list[str]:
     return [event["text"] for event in log.since(0, 100)]
 
 
-def test_what_a_full_disk_did_not_take_is_written_when_it_does(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+def test_what_a_full_disk_did_not_take_is_written_when_it_does(log: EventLog, tmp_path: Path) -> None:
     log.append("n", "before")
     os.close(log._file)
     log._file = os.open("/dev/full", os.O_WRONLY)
@@ -149,7 +142,7 @@ def test_what_a_full_disk_did_not_take_is_written_when_it_does(tmp_path: Path) -
     log.append("n", "kept")
 
     assert [event["text"] for event in log.since(0, 10)] == ["before", "kept"]
-    assert not is_lost(log), "it is tried again when somebody asks"
+    assert not log.lost, "it is tried again when somebody asks"
     log.close()
     assert texts(tmp_path) == ["before", "kept"]
 
@@ -161,11 +154,11 @@ def test_a_rotation_that_failed_once_is_made_good(tmp_path: Path) -> None:
     (tmp_path / "events.1.jsonl").mkdir()
 
     log.append("n", "in the way")
-    assert is_lost(log)
+    assert log.lost
     (tmp_path / "events.1.jsonl").rmdir()
     log.append("n", "free")
 
-    assert not is_lost(log)
+    assert not log.lost
     log.close()
     assert texts(tmp_path) == ["0", "1", "2", "in the way", "free"]
 
@@ -179,40 +172,36 @@ def test_a_folder_that_is_not_there_yet_stops_nobody(tmp_path: Path) -> None:
 
     log = EventLog(tmp_path / "state")
     log.append("n", "before the mount")
-    assert is_lost(log)
+    assert log.lost
     assert log.last_id == 1
 
     (tmp_path / "state").unlink()
     (tmp_path / "disk").rename(tmp_path / "state")
     assert log.append("n", "after it")["id"] == 3, "an id is never used twice"
-    assert not is_lost(log)
+    assert not log.lost
     log.close()
     assert texts(tmp_path / "state") == ["earlier", "earlier", "after it"]
 
 
-def test_wait_returns_at_once_when_there_is_something(tmp_path: Path) -> None:
-    log = EventLog(tmp_path)
+async def test_wait_returns_at_once_when_there_is_something(log: EventLog) -> None:
     log.append("n", "one")
 
-    assert len(asyncio.run(log.wait(0, 10, 30.0))) == 1
+    assert len(await log.wait(0, 10, 30.0)) == 1
 
 
-def test_wait_wakes_on_append_on_close_and_on_its_time(tmp_path: Path) -> None:
-    async def scenario() -> tuple[int, int, int]:
-        log = EventLog(tmp_path)
-        poll = asyncio.create_task(log.wait(0, 10, 30.0))
-        await asyncio.sleep(0)
-        log.append("n", "one")
-        woken = len(await poll)
-        timed_out = len(await log.wait(1, 10, 0.01))
-        poll = asyncio.create_task(log.wait(1, 10, 30.0))
-        await asyncio.sleep(0)
-        log.close()
-        return woken, timed_out, len(await poll)
-
+async def test_wait_wakes_on_append_on_close_and_on_its_time(tmp_path: Path) -> None:
     started = time.monotonic()
 
-    assert asyncio.run(scenario()) == (1, 0, 0)
+    log = EventLog(tmp_path)
+    poll = asyncio.create_task(log.wait(0, 10, 30.0))
+    await asyncio.sleep(0)
+    log.append("n", "one")
+    woken = len(await poll)
+    timed_out = len(await log.wait(1, 10, 0.01))
+    poll = asyncio.create_task(log.wait(1, 10, 30.0))
+    await asyncio.sleep(0)
+    log.close()
+    assert (woken, timed_out, len(await poll)) == (1, 0, 0)
     assert time.monotonic() - started < 10
 
 

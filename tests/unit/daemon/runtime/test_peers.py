@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -22,13 +21,13 @@ from tests.unit import farms
         ("node1", "there is no such field", False),
     ],
 )
-def test_a_peer_that_does_not_know_a_field_needs_an_upgrade(
+async def test_a_peer_that_does_not_know_a_field_needs_an_upgrade(
     monkeypatch: pytest.MonkeyPatch, node: str, cause: str, is_old: bool
 ) -> None:
     nodes = peers.ClusterNodes(farms.config(), KeyRing.new())
     monkeypatch.setattr(nodes, "_exchange", AsyncMock())
     monkeypatch.setattr(peers, "read_answer", Mock(side_effect=BadRequest("new_mirrors", cause, "")))
     with pytest.raises(BadRequest, match="new_mirrors") as caught:
-        asyncio.run(nodes.call(node, "POST", "/v1/any", {"new_mirrors": "db"}))
+        await nodes.call(node, "POST", "/v1/any", {"new_mirrors": "db"})
     assert ("Give node2 the version of node1 with `farmctl upgrade`" in caught.value.next_step) == is_old
     assert (caught.value.cause != cause) == is_old

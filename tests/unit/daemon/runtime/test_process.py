@@ -18,9 +18,16 @@ from farmd.daemon.runtime import process as keptprocess
 from farmd.daemon.runtime.process import KeptProcess
 from farmd.host.launch import LastingProcess, PlainProcesses
 from farmd.host.processes import is_ending
+from tests.unit.waiting import until
 
 
-def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_ended(
+def kept(socket: Path, tell, launcher=None) -> KeptProcess:
+    """`tell` gets the kind of each event."""
+    program = LastingProcess("", "", ())
+    return KeptProcess("db", socket, program, launcher or PlainProcesses(), print, lambda event: tell(event.kind), "")
+
+
+async def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keptprocess, "_EVERY_S", 0.05)
@@ -32,77 +39,66 @@ def test_a_process_that_waits_for_its_disk_hangs_until_it_answers_and_is_not_end
         await answers.wait()
         return {}
 
-    async def hang() -> None:
-        server = LineServer(path, lambda *_: answer())
-        await server.start()
-        program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda event: told.append(event.kind), "")
-        await process.find(10)
-        for hangs in (True, False):
-            async with asyncio.timeout(30):
-                while process.hangs is not hangs:  # noqa: ASYNC110 - nobody is told of the first
-                    await asyncio.sleep(0.01)
-            answers.set()
-        process.hang_up()
-        await server.close()
-
-    asyncio.run(hang())
+    server = LineServer(path, lambda *_: answer())
+    await server.start()
+    process = kept(path, told.append)
+    await process.find(10)
+    for hangs in (True, False):
+        await until(lambda hangs=hangs: process.hangs is hangs)
+        answers.set()
+    process.hang_up()
+    await server.close()
     assert told == ["found"], "this very process would have been killed"
 
 
-def test_a_process_whose_answers_all_come_late_does_not_hang(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_process_whose_answers_all_come_late_does_not_hang(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """So it looks to a farmd whose own loop is slow. Ending a healthy engine would reset connections."""
     monkeypatch.setattr(keptprocess, "_EVERY_S", 0.05)
     monkeypatch.setattr(keptprocess, "_ANSWER_S", 0.0)
     monkeypatch.setattr(keptprocess, "state_of", lambda _: "D")  # Else a mistake would kill this very process.
     hangs, path = list[bool](), tmp_path / "socket"
 
-    async def watch() -> None:
-        asked = asyncio.Event()
+    asked = asyncio.Event()
 
-        async def answer() -> dict[str, Any]:
-            hangs.append(process.hangs)
-            if len(hangs) > 6:
-                asked.set()
-            return {}
+    async def answer() -> dict[str, Any]:
+        hangs.append(process.hangs)
+        if len(hangs) > 6:
+            asked.set()
+        return {}
 
-        server = LineServer(path, lambda *_: answer())
-        await server.start()
-        process = KeptProcess("db", path, LastingProcess("", "", ()), PlainProcesses(), print, print, "")
-        await process.find(10)
-        await asyncio.wait_for(asked.wait(), 30)
-        process.hang_up()
-        await server.close()
-
-    asyncio.run(watch())
+    server = LineServer(path, lambda *_: answer())
+    await server.start()
+    process = kept(path, print)
+    await process.find(10)
+    await asyncio.wait_for(asked.wait(), 30)
+    process.hang_up()
+    await server.close()
     assert not any(hangs)
 
 
 @pytest.mark.parametrize("end", ["killed", "stopped", "power cut"])
-def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: Path, end: str) -> None:
+async def test_a_process_that_died_while_farmd_was_down_is_reported_as_lost(tmp_path: Path, end: str) -> None:
     path = tmp_path / "socket"
     if end != "stopped":
         path.touch()
     if end == "power cut":
         os.utime(path, (0, 0))
 
-    async def first_word() -> str:
-        told = asyncio.Queue[str]()
-        launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "it cannot be started", "")))
-        program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda event: told.put_nowait(event.kind), "")
-        running = asyncio.create_task(process.run(lambda: True))
-        kind = await asyncio.wait_for(told.get(), 30)
-        running.cancel()
-        return kind
-
-    assert asyncio.run(first_word()) == (keptprocess.MISSED if end == "killed" else "failed")
+    told = asyncio.Queue[str]()
+    launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "it cannot be started", "")))
+    process = kept(path, told.put_nowait, launcher)
+    running = asyncio.create_task(process.run(lambda: True))
+    kind = await asyncio.wait_for(told.get(), 30)
+    running.cancel()
+    assert kind == (keptprocess.MISSED if end == "killed" else "failed")
 
 
-def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -> None:
+async def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -> None:
     told, path = list[str](), tmp_path / "socket"
 
-    async def story() -> None:
+    async with asyncio.timeout(30):
         server = LineServer(path, AsyncMock(return_value={}))
 
         async def launch(_: LastingProcess) -> None:
@@ -110,38 +106,31 @@ def test_a_new_process_counts_as_started_whoever_sees_it_first(tmp_path: Path) -
             await process.ask("status", within_s=30)
 
         launcher = AsyncMock(start=launch, see_log=str)
-        program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda event: told.append(event.kind), "")
+        process = kept(path, told.append, launcher)
         line = await process.start()
         line.close()
         await line.lost.wait()
         await process.ask("status", within_s=30)
         process.hang_up()
         await server.close()
-
-    asyncio.run(asyncio.wait_for(story(), 30))
     assert told == ["started", "found"]
 
 
-def test_a_process_that_is_dying_is_not_taken_over_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_process_that_is_dying_is_not_taken_over_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its connection has ended, and its listening socket has not yet."""
     told, path = list[str](), tmp_path / "socket"
 
-    async def lose() -> None:
-        server = LineServer(path, AsyncMock())
-        await server.start()
-        program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, PlainProcesses(), print, lambda event: told.append(event.kind), "")
-        await process.find(10)
-        for is_dying in (False, True):
-            monkeypatch.setattr(keptprocess, "is_ending", lambda _, is_dying=is_dying: is_dying)
-            await asyncio.sleep(0)  # The line's listener begins.
-            process.hang_up()
-            assert await process.ended(10)
-            await process.find(0.1)
-        await server.close()
-
-    asyncio.run(lose())
+    server = LineServer(path, AsyncMock())
+    await server.start()
+    process = kept(path, told.append)
+    await process.find(10)
+    for is_dying in (False, True):
+        monkeypatch.setattr(keptprocess, "is_ending", lambda _, is_dying=is_dying: is_dying)
+        await asyncio.sleep(0)  # The line's listener begins.
+        process.hang_up()
+        assert await process.ended(10)
+        await process.find(0.1)
+    await server.close()
     assert told == ["found", "found"]
 
 
@@ -154,26 +143,21 @@ def test_the_kernel_says_that_a_process_is_ending() -> None:
     assert not is_ending(child.pid)
 
 
-def test_a_process_that_another_caller_starts_during_a_pause_is_watched(
+async def test_a_process_that_another_caller_starts_during_a_pause_is_watched(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keptprocess, "_PAUSE_S", 600.0)
     monkeypatch.setattr(keptprocess, "reap", AsyncMock())
     told, path = asyncio.Queue[str](), tmp_path / "socket"
 
-    async def die() -> list[str]:
+    async with asyncio.timeout(10):
         launcher = AsyncMock(start=AsyncMock(side_effect=KernelError("db", "not now", "")))
-        program = LastingProcess("", "", ())
-        process = KeptProcess("db", path, program, launcher, print, lambda event: told.put_nowait(event.kind), "")
-        runs = asyncio.create_task(process.run(lambda: True))
+        process = kept(path, told.put_nowait, launcher)
+        running = asyncio.create_task(process.run(lambda: True))
         assert await told.get() == "failed"
         server = LineServer(path, lambda *_: {})
         await server.start()
         await process.ask("pulse", within_s=10)
         await server.close()
-        try:
-            return [await told.get(), await told.get()]
-        finally:
-            runs.cancel()
-
-    assert asyncio.run(asyncio.wait_for(die(), 10)) == ["found", "lost"]
+        assert [await told.get(), await told.get()] == ["found", "lost"]
+        running.cancel()

@@ -9,13 +9,10 @@ import pytest
 from farmd.daemon.runtime.state_file import StateFile
 
 
-def test_the_last_of_simultaneous_writes_is_read_back(tmp_path):
+async def test_the_last_of_simultaneous_writes_is_read_back(tmp_path):
     file = StateFile(tmp_path / "state", {})
 
-    async def write_all():
-        await asyncio.gather(*(file.write({"count": count}) for count in range(5)))
-
-    asyncio.run(write_all())
+    await asyncio.gather(*(file.write({"count": count}) for count in range(5)))
 
     assert file.path.read_bytes() == b'{"count": 4}'
     assert StateFile(file.path, {}).read() == {"count": 4}
@@ -30,10 +27,10 @@ def test_a_missing_or_damaged_file_gives_the_default(tmp_path, content):
     assert file.read() == "default"
 
 
-def test_only_write_raises_if_the_disk_refuses(tmp_path):
+async def test_only_write_raises_if_the_disk_refuses(tmp_path):
     file = StateFile(tmp_path / "absent" / "state", 0)
     file.try_write(1)
     file.try_remove()
 
     with pytest.raises(FileNotFoundError):
-        asyncio.run(file.write(1))
+        await file.write(1)

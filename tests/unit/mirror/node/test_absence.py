@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import time
 from pathlib import Path
@@ -63,13 +62,13 @@ def test_the_first_stop_needs_no_room_on_the_disk(tmp_path: Path) -> None:
     assert (file.stat().st_ino, file.stat().st_size) == (reserved.st_ino, reserved.st_size)
 
 
-def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
+async def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
     (place := backing(tmp_path, CONFIG.directories[0]) / "base").mkdir(parents=True)
     for at_s in (3600, 7200):
         (place / str(at_s)).touch()
         os.utime(place / str(at_s), (0, at_s))
     calls = AgentCalls(MagicMock(config=CONFIG, folder=tmp_path))
     refusal = REPLICA_STALE.error(generation="1", registered="2", holder=2, remedy="Promote it", accept="stale")
-    told = asyncio.run(calls._with_last_write(refusal))
+    told = await calls._with_last_write(refusal)
     assert "last written at about 1970-01-01T02:00:00" in told.cause
     assert (told.next_step, told.accept) == (refusal.next_step, "stale")

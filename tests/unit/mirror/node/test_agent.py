@@ -88,7 +88,7 @@ from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
 from farmd.trees.checksum import Difference, DifferenceKind, PassMode
 from tests.raising import raises_variant
-from tests.unit.hurried_loop import HurriedLoop
+from tests.unit.hurried_loop import in_hurried_loop
 
 MIRROR = bytes(range(16))
 CONFIG = MirrorConfig("db", MIRROR.hex(), 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
@@ -163,41 +163,36 @@ async def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_
         task.cancel()
 
 
-def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
+async def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
     """The model's mutant `LATE_MESSAGES`: a late DONE made a half-synced copy look whole."""
     ready, events, old, new = {"core": TargetReady().encode()}, list[MirrorInput](), _Connection(), _Connection()
 
-    async def check() -> None:
-        agent = _agent(tmp_path)
-        agent.peer = MirrorPeer(CONFIG, None, events.append)
-        following = [asyncio.create_task(agent.peer._run_session(each)) for each in (old, new)]
-        await asyncio.sleep(0)
-        before = len(events)
-        for connection in (old, new):
-            connection.hear(ready)
-        assert events[before:] == [PeerSaid(2, TargetReady())]
-        commands: list[MirrorCommand] = [
-            SendToPeer(1, TargetReady()),
-            Disconnect(1, "the peer did not answer in time"),
-            SendToPeer(2, TargetReady()),
-        ]
-        await agent._carry_out_all(commands)
-        for task in following:
-            task.cancel()
-
-    asyncio.run(check())
+    agent = _agent(tmp_path)
+    agent.peer = MirrorPeer(CONFIG, None, events.append)
+    following = [asyncio.create_task(agent.peer._run_session(each)) for each in (old, new)]
+    await asyncio.sleep(0)
+    before = len(events)
+    for connection in (old, new):
+        connection.hear(ready)
+    assert events[before:] == [PeerSaid(2, TargetReady())]
+    commands: list[MirrorCommand] = [
+        SendToPeer(1, TargetReady()),
+        Disconnect(1, "the peer did not answer in time"),
+        SendToPeer(2, TargetReady()),
+    ]
+    await agent._carry_out_all(commands)
+    for task in following:
+        task.cancel()
     assert (new.said, new.lost) == ([ready], None)
 
 
 @pytest.mark.parametrize("message", [b"[" * 200_000, b"{}", b"7"])
-def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(message: bytes) -> None:
-    async def check() -> str:
-        reader = asyncio.StreamReader()
-        reader.feed_data(len(message).to_bytes(4, "little") + message)
-        writer = SimpleNamespace(write=lambda _: None, transport=SimpleNamespace(abort=lambda: None))
-        return await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said[MESSAGE_NAME])
-
-    assert asyncio.run(check()).startswith("the connection broke (")
+async def test_a_message_that_nobody_can_read_ends_the_connection_and_nothing_else(message: bytes) -> None:
+    reader = asyncio.StreamReader()
+    reader.feed_data(len(message).to_bytes(4, "little") + message)
+    writer = SimpleNamespace(write=lambda _: None, transport=SimpleNamespace(abort=lambda: None))
+    why = await Control(reader, cast(Any, writer), 10.0).listen(lambda said: said[MESSAGE_NAME])
+    assert why.startswith("the connection broke (")
 
 
 async def test_who_waits_for_a_child_that_is_ended_hears_of_it_at_once() -> None:
@@ -255,7 +250,7 @@ async def test_each_order_gets_its_own_descriptors_when_the_child_reads_many_at_
             await asyncio.gather(working, listening)
 
 
-def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: Path) -> None:
+async def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: Path) -> None:
     """The last unmount without force may begin before the time is up, and fail after it."""
     events: list[MirrorInput] = []
 
@@ -265,29 +260,23 @@ def test_programs_that_keep_files_open_never_stop_a_planned_demotion(tmp_path: P
             raise KernelError("the mounted directory", "it is in use", "")
         return {}
 
-    async def check() -> None:
-        side = _agent(tmp_path).primary
-        side._post, side._child, side._mounted = events.append, cast(ChildProcess, SimpleNamespace(do=do)), True
-        side.idle_wait_s = 0.02
-        await side.stop_when_idle(warn := AsyncMock())
-        assert warn.await_count == 1
-
-    asyncio.run(check())
+    side = _agent(tmp_path).primary
+    side._post, side._child, side._mounted = events.append, cast(ChildProcess, SimpleNamespace(do=do)), True
+    side.idle_wait_s = 0.02
+    await side.stop_when_idle(warn := AsyncMock())
+    assert warn.await_count == 1
     assert events == [ServingEnded()]
 
 
 @pytest.mark.root
-def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
+async def test_the_last_checkpoint_waits_for_a_slow_disk(tmp_path: Path) -> None:
     """The directory is unmounted by then: to drop the peer would leave nobody primary."""
     events: list[MirrorInput] = []
 
-    async def check() -> None:
-        side = _agent(tmp_path).primary
-        side._post, side._child, side._config = events.append, AsyncMock(), replace(CONFIG, peer_timeout_s=0.001)
-        asyncio.get_running_loop().call_later(0.2, side._on_event, side._child, {"type": "checkpoint"})
-        await side.checkpoint(1)
-
-    asyncio.run(check())
+    side = _agent(tmp_path).primary
+    side._post, side._child, side._config = events.append, AsyncMock(), replace(CONFIG, peer_timeout_s=0.001)
+    asyncio.get_running_loop().call_later(0.2, side._on_event, side._child, {"type": "checkpoint"})
+    await side.checkpoint(1)
     assert events == [CheckpointEnded(1)]
 
 
@@ -306,23 +295,20 @@ async def test_a_child_that_waits_has_the_libraries_of_its_own_version() -> None
 
 
 @pytest.mark.parametrize("is_complete", [False, True])
-def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is_complete: bool) -> None:
+async def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Path, is_complete: bool) -> None:
     kept = tmp_path / ".data.farmd-snapshot"
     (kept / "farmd-files").mkdir(parents=True)
     (kept / "farmd-files/file").write_text("old")
     if is_complete:
         (tmp_path / "snapshot").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
 
-    async def start() -> None:
-        snapshot = CopySnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
-        snapshot.remove_leftovers()
-        assert await snapshot.make(None)
-
-    asyncio.run(start())
+    snapshot = CopySnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
+    snapshot.remove_leftovers()
+    assert await snapshot.make(None)
     assert kept.exists() is is_complete
 
 
-def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) -> None:
+async def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) -> None:
     """Without `slowdown` no throttle repeats the limit."""
     rates: list[int] = []
 
@@ -344,16 +330,13 @@ def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: Path) 
     resync = Resync(replace(CONFIG, slowdown=0.0), None, tmp_path, 0, peer, pace)
     tree = cast(PrimarySide, SimpleNamespace(must_compare_everything=no, resync_from_log=resync_from_log))
 
-    async def check() -> None:
-        await resync.limit(5_000_000)
-        rates.clear()
-        await resync.run(tree, 1)
-
-    asyncio.run(check())
+    await resync.limit(5_000_000)
+    rates.clear()
+    await resync.run(tree, 1)
     assert rates == [5_000_000, 7_000_000]
 
 
-def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -> None:
+async def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -> None:
     """The core repeats a question each half second. On a busy server all of them gave up half-way, for ever."""
     asked = []
 
@@ -363,39 +346,33 @@ def test_a_slow_arbiter_is_asked_the_same_thing_once_at_a_time(tmp_path: Path) -
             await asyncio.sleep(0.05)
             return Register()
 
-    async def run() -> None:
-        agent = _agent(tmp_path)
-        agent.arbiter = cast(Arbiter, Slow())
-        await asyncio.gather(*(agent.questions.ask(ReadRegister()) for _ in range(4)))
-        await agent.questions.ask(ReadRegister())
-
-    asyncio.run(run())
+    agent = _agent(tmp_path)
+    agent.arbiter = cast(Arbiter, Slow())
+    await asyncio.gather(*(agent.questions.ask(ReadRegister()) for _ in range(4)))
+    await agent.questions.ask(ReadRegister())
     assert len(asked) == 2
 
 
-def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Path) -> None:
+async def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Path) -> None:
     """A claim hangs at the old arbiter. The same claim must reach the new one, and only that one's answer counts."""
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.START), requested=True)
     granted, denied = RegisterAnswer(True, Register()), RegisterAnswer(False, Register())
 
-    async def run() -> list[Any]:
-        agent, posted, is_back = _agent(tmp_path), list[Any](), asyncio.Event()
+    agent, posted, is_back = _agent(tmp_path), list[Any](), asyncio.Event()
 
-        async def late(*_: object) -> RegisterAnswer:
-            await is_back.wait()
-            return granted
+    async def late(*_: object) -> RegisterAnswer:
+        await is_back.wait()
+        return granted
 
-        with patch.object(agent, "post", posted.append):
-            agent.arbiter = AsyncMock(claim=late)
-            hanging = asyncio.create_task(agent.questions.ask(claim))
-            await asyncio.sleep(0)
-            agent.arbiter = AsyncMock(claim=AsyncMock(return_value=denied))
-            await agent.questions.ask(claim)
-            is_back.set()
-            await hanging
-        return posted
-
-    assert asyncio.run(run()) == [ClaimAnswered(claim.claim, denied)]
+    with patch.object(agent, "post", posted.append):
+        agent.arbiter = AsyncMock(claim=late)
+        hanging = asyncio.create_task(agent.questions.ask(claim))
+        await asyncio.sleep(0)
+        agent.arbiter = AsyncMock(claim=AsyncMock(return_value=denied))
+        await agent.questions.ask(claim)
+        is_back.set()
+        await hanging
+    assert posted == [ClaimAnswered(claim.claim, denied)]
 
 
 async def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
@@ -632,7 +609,7 @@ async def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
 
 @pytest.mark.parametrize("path", [b"table", b"only/there"])
 @pytest.mark.parametrize("passes", [[TooManyFindings], [tuple, TimeoutError]], ids=["too many", "too slow"])
-def test_a_verify_that_cannot_look_again_keeps_what_it_found(
+async def test_a_verify_that_cannot_look_again_keeps_what_it_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, passes: list[type], path: bytes
 ) -> None:
     """What is in use must not prevent a failover, and what is at rest must."""
@@ -656,7 +633,7 @@ def test_a_verify_that_cannot_look_again_keeps_what_it_found(
 
     (tmp_path / "table").touch()
     with scoped(os.open(tmp_path, os.O_RDONLY)) as root:
-        asyncio.run(story(root))
+        await story(root)
 
 
 async def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
@@ -669,7 +646,7 @@ async def test_a_resync_that_cannot_read_a_file_names_the_way_without_loss(
     assert Path(caught.value.values["path"]).name == "table"
 
 
-def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze(
+async def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     frozen_ns: list[int] = []
@@ -679,44 +656,38 @@ def test_a_pass_beside_writing_programs_trusts_only_what_changed_before_a_freeze
         assert is_frozen or 0 < settled_ns <= frozen_ns[-1]
         return _COUNTERS, []
 
-    async def story() -> None:
-        resync = _agent(tmp_path).resync
-        monkeypatch.setattr(resync, "run_pass", run_pass)
-        monkeypatch.setattr(resync, "attach_stream", AsyncMock())
-        await resync.run(primary, 1)
-
     primary = AsyncMock()
     primary.freeze.side_effect = lambda: frozen_ns.append(time.time_ns())
-    asyncio.run(story())
+    resync = _agent(tmp_path).resync
+    monkeypatch.setattr(resync, "run_pass", run_pass)
+    monkeypatch.setattr(resync, "attach_stream", AsyncMock())
+    await resync.run(primary, 1)
 
 
-def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
+@in_hurried_loop
+async def test_a_last_pass_that_is_too_slow_gets_more_time_until_the_resync_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run_pass(*_: object, settled_ns: int, **__: object) -> object:
         await asyncio.sleep(0 if settled_ns else 0.15)
         return _COUNTERS, []
 
-    async def story() -> None:
-        now_s = asyncio.get_running_loop().time
-        monkeypatch.setattr(f"{Resync.__module__}.time", SimpleNamespace(monotonic=now_s, time_ns=time.time_ns))
-        resync = Resync(replace(CONFIG, freeze_s=0.05), None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
-        monkeypatch.setattr(resync, "run_pass", run_pass)
-        monkeypatch.setattr(resync, "attach_stream", AsyncMock())
-        for _ in range(2):  # The next resync begins with the short limit again.
-            for limit in (0.05, 0.1):
-                with raises_variant(RESYNC_TIMED_OUT, within_s=limit):
-                    await resync.run(AsyncMock(), 1)
-            thawed_s = now_s()
-            await resync.run(AsyncMock(), 1)
-            assert now_s() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
-        monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
-        for limit in (0.1, 0.2, 0.4, 0.4):
-            with raises_variant(RESYNC_TIMED_OUT, next_s=limit):
-                await resync._last_pass(AsyncMock(), MagicMock(), 1)
-
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner:
-        runner.run(story())
+    now_s = asyncio.get_running_loop().time
+    monkeypatch.setattr(f"{Resync.__module__}.time", SimpleNamespace(monotonic=now_s, time_ns=time.time_ns))
+    resync = Resync(replace(CONFIG, freeze_s=0.05), None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
+    monkeypatch.setattr(resync, "run_pass", run_pass)
+    monkeypatch.setattr(resync, "attach_stream", AsyncMock())
+    for _ in range(2):  # The next resync begins with the short limit again.
+        for limit in (0.05, 0.1):
+            with raises_variant(RESYNC_TIMED_OUT, within_s=limit):
+                await resync.run(AsyncMock(), 1)
+        thawed_s = now_s()
+        await resync.run(AsyncMock(), 1)
+        assert now_s() - thawed_s > 2 * 0.15, "programs wrote for less time than the last pass froze them"
+    monkeypatch.setattr(resync, "run_pass", AsyncMock(side_effect=TimeoutError))
+    for limit in (0.1, 0.2, 0.4, 0.4):
+        with raises_variant(RESYNC_TIMED_OUT, next_s=limit):
+            await resync._last_pass(AsyncMock(), MagicMock(), 1)
 
 
 @pytest.mark.root
@@ -770,16 +741,14 @@ async def test_a_spare_child_that_failed_to_start_is_replaced(
     await spare.end()
 
 
-def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
-    async def story(port: int) -> None:
+async def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
         peer = MirrorPeer(replace(CONFIG, peer=f"127.0.0.1:{port}"), None, print)
         with await peer.call(ConnectionKind.LOG_RESYNC, 1) as sock:
             assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
             for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
                 assert sock.getsockopt(socket.IPPROTO_TCP, option) == CONFIG.peer_timeout_s
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        asyncio.run(story(listener.getsockname()[1]))
 
 
 async def test_a_secondary_goes_on_watching_its_covers_after_an_error(
@@ -839,18 +808,15 @@ async def test_status_says_that_files_are_copied_into_the_image(
     assert (await calls.answer("status", {}))["data"]["why"] == "it is new"
 
 
-def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Path) -> None:
+async def test_a_resync_that_the_peer_fails_is_tried_less_and_less_often(tmp_path: Path) -> None:
     bad = PeerError("the peer", "Input/output error", "Mend it")
     outcomes = [*[bad] * 7, None, bad, bad, TimeoutError()]
 
-    async def run() -> list[float]:
-        agent = _agent(tmp_path)
-        with patch.object(agent.resync, "_make_equal", side_effect=outcomes), patch("asyncio.sleep") as sleep:
-            for _ in outcomes:
-                await agent._resync_peer(Mock())
-        return [call.args[0] for call in sleep.call_args_list]
-
-    assert asyncio.run(run()) == [1, 2, 4, 8, 16, 30, 30, 1, 2, 1]
+    agent = _agent(tmp_path)
+    with patch.object(agent.resync, "_make_equal", side_effect=outcomes), patch("asyncio.sleep") as sleep:
+        for _ in outcomes:
+            await agent._resync_peer(Mock())
+    assert [call.args[0] for call in sleep.call_args_list] == [1, 2, 4, 8, 16, 30, 30, 1, 2, 1]
 
 
 @pytest.mark.parametrize("verb", ["swap", "demote", "stop", "promote"])
@@ -879,10 +845,7 @@ async def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(
     assert "programs may still use" in agent.events[-1]["text"]
 
 
-def test_giving_up_a_copy_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
-    async def warning() -> str:
-        agent = _agent(tmp_path)
-        agent.core._state.record = replace(agent.core.record, consistent=True, peer_stale=True)
-        return AgentCalls(agent)._warning_of_giving_up()
-
-    assert "may have been the NEWER one" in asyncio.run(warning())
+async def test_giving_up_a_copy_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
+    agent = _agent(tmp_path)
+    agent.core._state.record = replace(agent.core.record, consistent=True, peer_stale=True)
+    assert "may have been the NEWER one" in AgentCalls(agent)._warning_of_giving_up()

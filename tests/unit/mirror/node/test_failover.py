@@ -44,13 +44,13 @@ def _pair() -> tuple[MagicMock, MagicMock]:
     ("found", "is_shared"),
     [(NOW, True), (Generation(4, 1), True), (Generation(3, 1), False), (Generation(0, 0), False)],
 )
-def test_the_reading_shows_whether_an_arbiter_is_shared_and_its_name_does_not(
+async def test_the_reading_shows_whether_an_arbiter_is_shared_and_its_name_does_not(
     found: Generation, is_shared: bool
 ) -> None:
     one, two = _pair()
     two.config = replace(two.config, arbiter="file:/a/db" if not is_shared else "file:/mounted/elsewhere/db")
     two.arbiter.read.return_value = Register(found)
-    asyncio.run(two.failover.read())
+    await two.failover.read()
     two.failover.notify_peer()
 
     assert [not each.failover.why_unready() for each in (one, two)] == [is_shared] * 2
@@ -78,12 +78,12 @@ async def test_an_arbiter_that_hangs_is_trouble_and_is_not_asked_twice(monkeypat
     assert two.arbiter.read.call_count == 1
 
 
-def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> None:
+async def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> None:
     one, _ = _pair()
     one.peer.say = MagicMock()
     one.peer.handlers["register"]({"place": CONFIG.arbiter})
 
-    asyncio.run(one.failover.refuse_swap())
+    await one.failover.refuse_swap()
     assert (one.failover.why_unready(), one.failover.peer_arbiter) == ("", CONFIG.arbiter)
 
 
@@ -122,11 +122,11 @@ def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> N
 
 
 @pytest.mark.parametrize("keys", [MODULE_KEYS, "own-keys"])
-def test_only_a_mirror_without_a_module_is_told_to_mend_its_arbiter(tmp_path: Path, keys: str) -> None:
+async def test_only_a_mirror_without_a_module_is_told_to_mend_its_arbiter(tmp_path: Path, keys: str) -> None:
     one, _ = _pair()
     one.folder, one.config = tmp_path / "mirrors" / "db", replace(one.config, keys=str(tmp_path / keys))
     one.arbiter.read.return_value = Register(Generation(3, 1))
-    asyncio.run(one.failover.read())
+    await one.failover.read()
 
     assert f"generation {NOW}" in one.failover.why_unready()
     assert ("mirror.toml" in one.failover.why_unready()) == (keys != MODULE_KEYS)

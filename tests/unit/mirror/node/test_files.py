@@ -67,6 +67,7 @@ from farmd.revisions.files import ClusterFiles
 from farmd.revisions.rekeying import KeyStep, after
 from farmd.trees.checksum import Options, PassMode
 from tests.raising import raises_variant
+from tests.unit.waiting import in_background, until
 
 MIRROR = bytes(range(16))
 ONE, TWO = NodeId(1), NodeId(2)
@@ -193,11 +194,11 @@ def test_of_two_nodes_that_claim_the_same_one_gets_it(tmp_path: Path) -> None:
     assert asyncio.run(one.claim(mine, requested=False)).granted, "the first answer may have been lost"
 
 
-def test_nobody_is_told_to_delete_the_register_of_a_mirror_that_still_runs(tmp_path: Path) -> None:
+async def test_nobody_is_told_to_delete_the_register_of_a_mirror_that_still_runs(tmp_path: Path) -> None:
     (tmp_path / "register").write_bytes(encode_register(b"another mirror..", Register(G1, ONE, 1)))
 
     with raises_variant(REGISTER_UNREADABLE, name="register") as caught:
-        asyncio.run(StoreArbiter(FolderStore(tmp_path), "register", MIRROR, ONE).read())
+        await StoreArbiter(FolderStore(tmp_path), "register", MIRROR, ONE).read()
     assert isinstance(caught.value.__cause__, ForeignRegister)
     assert "`arbiter` of its own" in caught.value.values["remedy"]
 
@@ -246,7 +247,7 @@ def test_a_witness_keeps_what_it_granted_also_over_a_restart(tmp_path: Path) -> 
     assert (refused.granted, refused.register.generation, refused.register.holder) == (False, G1, ONE)
 
 
-def test_a_node_names_the_keys_if_its_witness_has_those_of_another_keygen(tmp_path: Path) -> None:
+async def test_a_node_names_the_keys_if_its_witness_has_those_of_another_keygen(tmp_path: Path) -> None:
     for folder in ("ours", "theirs"):
         make(tmp_path / folder, "db")
 
@@ -259,7 +260,7 @@ def test_a_node_names_the_keys_if_its_witness_has_those_of_another_keygen(tmp_pa
                 await voters.close()
 
     with raises_variant(WITNESS_HAS_OTHER_KEYS):
-        asyncio.run(ask())
+        await ask()
 
 
 def test_a_voters_disk_takes_only_names_of_registers(tmp_path: Path) -> None:
@@ -392,34 +393,26 @@ async def _registers(folder: Path, keys: Path) -> AsyncIterator[tuple[str, int]]
     """The process that keeps registers, once it listens."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         place: tuple[str, int] = free.getsockname()[:2]
-    serving = asyncio.create_task(server._run(place, RegisterServer(VoterDisk(folder, ALONE)), Keys(keys / "witness")))
-    for _ in range(300):
-        with contextlib.suppress(ConnectionRefusedError):
-            (await asyncio.open_connection(*place))[1].close()
-            break
-        await asyncio.sleep(0.1)
-    try:
+    async with in_background(server._run(place, RegisterServer(VoterDisk(folder, ALONE)), Keys(keys / "witness"))):
+        for _ in range(300):
+            with contextlib.suppress(ConnectionRefusedError):
+                (await asyncio.open_connection(*place))[1].close()
+                break
+            await asyncio.sleep(0.1)
         yield place
-    finally:
-        serving.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await serving
 
 
-def test_who_connects_to_registers_and_says_nothing_is_sent_away(
+async def test_who_connects_to_registers_and_says_nothing_is_sent_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "TIMEOUT_S", 0.2)
     make(tmp_path / "keys", "db")
 
-    async def check() -> bytes:
-        async with _registers(tmp_path / "registers", tmp_path / "keys") as place:
-            reader, writer = await asyncio.open_connection(*place)
-            said = await asyncio.wait_for(reader.read(), 30)
-            writer.close()
-            return said
-
-    assert asyncio.run(check()) == b""
+    async with _registers(tmp_path / "registers", tmp_path / "keys") as place:
+        reader, writer = await asyncio.open_connection(*place)
+        said = await asyncio.wait_for(reader.read(), 30)
+        writer.close()
+    assert said == b""
 
 
 async def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -456,7 +449,7 @@ async def test_registers_go_by_new_keys_at_once(tmp_path: Path, monkeypatch: pyt
 
 
 @pytest.mark.parametrize("caller", ["node-1", "node-2", "witness", "nobody"])
-def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: str) -> None:
+async def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: str) -> None:
     make(tmp_path / "keys", "db")
     tls = unchecked if caller == "nobody" else Keys(tmp_path / "keys" / caller).client
 
@@ -478,7 +471,7 @@ def test_a_witness_answers_only_the_nodes_of_its_mirror(tmp_path: Path, caller: 
                 await voters.close()
         return True
 
-    assert asyncio.run(is_answered()) == caller.startswith("node")
+    assert await is_answered() == caller.startswith("node")
 
 
 @pytest.mark.parametrize(("me", "other"), [(ONE, TWO), (TWO, ONE)])
@@ -516,48 +509,38 @@ async def test_a_witness_takes_a_new_claim_only_from_the_node_that_it_names(
 
 
 @pytest.mark.parametrize("line", [b"x" * 5000, b"[" * 4000 + b"\n", b"[]\n", b"\xff\n"])
-def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_without_end(
+async def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_line_without_end(
     tmp_path: Path, line: bytes
 ) -> None:
-    async def check() -> bytes:
-        serve = RegisterServer(VoterDisk(tmp_path, ALONE)).serve
-        async with await asyncio.start_server(serve, "127.0.0.1", 0, limit=4096) as listener:
-            reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
-            writer.write(line)
-            said = await asyncio.wait_for(reader.readline(), 30)
-            writer.close()
-            return said
-
-    said = asyncio.run(check())
+    serve = RegisterServer(VoterDisk(tmp_path, ALONE)).serve
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, limit=4096) as listener:
+        reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
+        writer.write(line)
+        said = await asyncio.wait_for(reader.readline(), 30)
+        writer.close()
     assert isinstance(opened(json.loads(said)), FarmError) if line.endswith(b"\n") else not said
 
 
 @pytest.mark.parametrize("differs", ["keys", "mirror"])
-def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str) -> None:
+async def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differs: str) -> None:
     """Node 2 has keys of another keygen, or is of another mirror."""
 
     events: list[MirrorInput] = []
     mirrors = {1: MIRROR.hex(), 2: (MIRROR[::-1] if differs == "mirror" else MIRROR).hex()}
 
-    async def troubles() -> tuple[str, str]:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            here = f"127.0.0.1:{free.getsockname()[1]}"
-        ours, theirs = make(tmp_path / "a", "db"), make(tmp_path / "b", "db")
-        called, calls = (
-            MirrorPeer(_config(node=node, mirror=mirrors[node], listen=here, peer=here), keys, events.append)
-            for node, keys in ((1, Keys(ours[0])), (2, Keys((theirs if differs == "keys" else ours)[1])))
-        )
-        called.listen()
-        calls.connect()
-        for _ in range(1500):
-            if called.failure and calls.failure:
-                break
-            await asyncio.sleep(0.02)
-        await called.close()
-        await calls.close()
-        return called.failure, calls.failure
-
-    called, calls = asyncio.run(troubles())
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        here = f"127.0.0.1:{free.getsockname()[1]}"
+    ours, theirs = make(tmp_path / "a", "db"), make(tmp_path / "b", "db")
+    called, calls = (
+        MirrorPeer(_config(node=node, mirror=mirrors[node], listen=here, peer=here), keys, events.append)
+        for node, keys in ((1, Keys(ours[0])), (2, Keys((theirs if differs == "keys" else ours)[1])))
+    )
+    called.listen()
+    calls.connect()
+    await until(lambda: called.failure and calls.failure)
+    await called.close()
+    await calls.close()
+    called, calls = called.failure, calls.failure
     how = "was refused" if differs == "mirror" else "ended"  # With other keys it is the caller that refuses.
     assert called.startswith(f"a connection from 127.0.0.1 {how}: ")
     assert not called.endswith(": ")
@@ -594,7 +577,7 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
 
 
 @pytest.mark.parametrize(("said", "is_connected"), [(b"", False), (b"GET /" * 9, False), (b"FARMMIR1" * 5, True)])
-def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> None:
+async def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> None:
     peer = MirrorPeer(_config(), None, lambda _: None)
     peer.control = MagicMock() if is_connected else None
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -602,7 +585,7 @@ def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) -> Non
             caller.sendall(said)
         called = server.accept()[0]
     called.setblocking(False)
-    asyncio.run(peer._greeted(called))
+    await peer._greeted(called)
     assert (peer.failure, called.fileno()) == ("", -1)
 
 
@@ -616,9 +599,9 @@ def test_the_process_that_holds_the_port_is_named(host: str) -> None:
     assert caught.value.values["holder"].endswith(f"(pid {os.getpid()})")
 
 
-def test_a_peer_that_does_not_run_is_reported_in_words() -> None:
+async def test_a_peer_that_does_not_run_is_reported_in_words() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         peer = MirrorPeer(_config(peer=f"127.0.0.1:{closed.getsockname()[1]}"), None, lambda _: None)
         with raises_variant(PEER_NOT_REACHED, cause="Connection refused"):
-            asyncio.run(peer.call(ConnectionKind.CONTROL, 0))
+            await peer.call(ConnectionKind.CONTROL, 0)

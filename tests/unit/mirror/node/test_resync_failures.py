@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
 from pathlib import Path
@@ -25,7 +24,7 @@ CONFIG = MirrorConfig("m", "ab" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:780
 
 
 @pytest.mark.parametrize(("failed_on_source", "kind"), [(True, PASS_FAILED), (False, PEER_FAILED)])
-def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_source: bool, kind) -> None:
+async def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_source: bool, kind) -> None:
     async def story() -> None:
         resync = Resync(CONFIG, None, tmp_path / "receiver", -1, MagicMock(), AsyncMock())
         async with resync._expecting_answer(1):
@@ -35,7 +34,7 @@ def test_the_peer_is_blamed_only_for_its_own_error(tmp_path: Path, failed_on_sou
             raise PASS_FAILED.error(path="/srv/db", cause="it has ended", remedy="Fix that")
 
     with raises_variant(kind, cause="it has ended"):
-        asyncio.run(story())
+        await story()
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOMEM, errno.EUCLEAN, errno.ECONNRESET])

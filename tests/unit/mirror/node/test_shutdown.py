@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
@@ -45,7 +44,7 @@ def _agent(tmp_path: Path, *, has_module: bool = False, serves: bool = True) -> 
     ],
     ids=["shutdown", "systemctl stop", "silent systemd", "module", "secondary"],
 )
-def test_only_a_primary_without_a_module_waits_for_other_services(
+async def test_only_a_primary_without_a_module_waits_for_other_services(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: dict[str, bool], answers: list[object]
 ) -> None:
     agent, systemctl, told = _agent(tmp_path, **kind), MagicMock(side_effect=answers), MagicMock()
@@ -53,16 +52,16 @@ def test_only_a_primary_without_a_module_waits_for_other_services(
     monkeypatch.setattr(shutdown, "notify_systemd", told)
     monkeypatch.setattr(shutdown, "_POLL_S", 0)
 
-    asyncio.run(program._stop_by_signal(agent))
+    await program._stop_by_signal(agent)
 
     assert (systemctl.call_count, agent.submit.await_count) == (len(answers), 1)
     assert told.call_count == sum("shutdown.target" in str(answer) for answer in answers), "else systemd kills it"
 
 
 @pytest.mark.parametrize("has_module", [True, False])
-def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Path, has_module: bool) -> None:
+async def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Path, has_module: bool) -> None:
     agent = _agent(tmp_path, has_module=has_module, serves=False)
-    asyncio.run(program._stop_by_signal(agent))
+    await program._stop_by_signal(agent)
     for text in (agent.publish_event.call_args.args[0].text, covers._notice(agent.config, agent.folder)):
         offers_mirror = "`farmctl mirror " in text or "`farmctl promote " in text
         assert ("`farmctl module " in text, offers_mirror) == (has_module, not has_module)
