@@ -12,7 +12,7 @@ import signal
 import ssl
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -37,10 +37,13 @@ from farmd.joining.certificates import make_authority, make_server
 from farmd.model.resources import ResourceState
 from farmd.model.rules import at_port
 from tests.sim.arrows import differences, gone
-from tests.unit import farms
-from tests.unit.hurried_loop import HurriedLoop, turn_with_the_loop
+from tests.unit import farms, waiting
+from tests.unit.hurried_loop import in_hurried_loop, turn_with_the_loop
 
 pytestmark = pytest.mark.root
+
+# Shorter than the 60 s between polls, so that only a check that reacts at once is in time.
+until = functools.partial(waiting.until, within_s=10)
 
 
 async def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:
@@ -330,16 +333,9 @@ class Scripted(ModuleProbe):
         self.event.clear()
 
 
-def hurried(test):
-    """Have an `async def` test wait for no real time."""
-
-    @functools.wraps(test)
-    def run(**arguments):
-        with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=HurriedLoop) as runner:
-            turn_with_the_loop(patch)
-            runner.run(test(**arguments))
-
-    return run
+@pytest.fixture
+def loop_turns(monkeypatch):
+    turn_with_the_loop(monkeypatch)
 
 
 @pytest.fixture
@@ -350,14 +346,8 @@ def group():
     group.remove()
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110 - what is waited for is the code's own state
-            await asyncio.sleep(0.005)
-
-
-@hurried
-async def test_a_check_that_hangs_or_breaks_is_a_failed_check():
+@in_hurried_loop
+async def test_a_check_that_hangs_or_breaks_is_a_failed_check(loop_turns):
     check = Scripted()
     watch = CheckWatch(check, PollPace(60.0, 0.05, 1, 1), lambda: None)
     await until(lambda: watch.state is ResourceState.UP)
@@ -448,8 +438,8 @@ async def test_a_command_that_systemd_does_not_start_is_unknown_and_one_that_fai
 
 
 @pytest.mark.parametrize("timeout_s", [10.0, 0.25])
-@hurried
-async def test_a_farmd_that_stood_still_does_not_blame_the_application(timeout_s):
+@in_hurried_loop
+async def test_a_farmd_that_stood_still_does_not_blame_the_application(loop_turns, timeout_s):
     class Timed(ModuleProbe):
         """Takes the application for slow if the poll itself took long."""
 
@@ -475,8 +465,8 @@ async def test_a_farmd_that_stood_still_does_not_blame_the_application(timeout_s
     assert news == ["well"]
 
 
-@hurried
-async def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still():
+@in_hurried_loop
+async def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still(loop_turns):
     class Hangs(ModuleProbe):
         asked = 0
 
@@ -493,8 +483,8 @@ async def test_what_hangs_is_found_at_once_also_where_farmd_often_stands_still()
     assert (watch.good, check.asked) == (False, 1)
 
 
-@hurried
-async def test_what_was_just_started_may_take_a_while():
+@in_hurried_loop
+async def test_what_was_just_started_may_take_a_while(loop_turns):
     """Without that an application that takes ten seconds to listen is started again and again."""
     answers = [CheckFailed("nothing listens")] * 4 + ["well"]
 
@@ -517,8 +507,8 @@ async def test_what_was_just_started_may_take_a_while():
     assert ResourceState.DOWN in await run(0.0)
 
 
-@hurried
-async def test_a_service_that_is_restarted_by_hand_has_time_to_come_back():
+@in_hurried_loop
+async def test_a_service_that_is_restarted_by_hand_has_time_to_come_back(loop_turns):
     news: list[tuple[bool | None, ResourceState]] = []
     check = Scripted()
     watch = CheckWatch(check, PollPace(60.0, 1.0, 1, 1), lambda: news.append((watch.good, watch.state)))
@@ -535,8 +525,8 @@ async def test_a_service_that_is_restarted_by_hand_has_time_to_come_back():
     assert news == [(True, "up"), (False, "up"), (True, "up")]
 
 
-@hurried
-async def test_what_does_not_come_back_is_polled_as_seldom_as_anything(monkeypatch):
+@in_hurried_loop
+async def test_what_does_not_come_back_is_polled_as_seldom_as_anything(loop_turns, monkeypatch):
     monkeypatch.setattr(watching, "_PATIENCE_S", 0.1)
 
     check = Scripted()

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -14,6 +13,7 @@ from farmd.checks import looping, watch
 from farmd.checks.looping import LoopingScript
 from farmd.checks.watch import CheckWatch, PollPace
 from farmd.model.resources import ResourceState
+from tests.unit.waiting import until
 
 
 class Mirror:
@@ -22,12 +22,6 @@ class Mirror:
     async def was_held(self, _: float) -> bool:
         self.questions += 1
         return self.is_frozen
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    async with asyncio.timeout(60):
-        while not is_so():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 async def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.MonkeyPatch) -> None:
