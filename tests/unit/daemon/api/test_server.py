@@ -9,9 +9,7 @@ import logging
 import socket
 import threading
 import time
-from collections.abc import Iterator
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -20,13 +18,7 @@ import pytest
 from farmd.base import errors
 from farmd.base.errors import ConfigError, FarmError, Problem
 from farmd.daemon.api.server import HTTP_STATUS
-from tests.unit.fake_farmd import Served, farm_status, serving
-
-
-@pytest.fixture
-def farm(tmp_path: Path) -> Iterator[Served]:
-    with serving(tmp_path) as served:
-        yield served
+from tests.unit.fake_farmd import Served, farm_status
 
 
 def ask(farm: Served, method: str, target: str, body: bytes | None = None) -> tuple[int, dict[str, Any]]:
