@@ -366,9 +366,7 @@ class Client:
             payload = b"" if body is None else json.dumps(body).encode()
             status, raw = self._exchange(method, target, headers, payload, within_s)
         except TimeoutError as error:
-            raise FARMD_TIMED_OUT.error(
-                socket=self.path, within_s=self.timeout_s, may_be_done=method != "GET"
-            ) from error
+            raise self._timed_out(method) from error
         except PermissionError as error:
             raise SOCKET_FORBIDDEN.error(socket=self.path) from error
         except OSError as error:
@@ -394,6 +392,9 @@ class Client:
         if status is None or length is None or int(length[1]) != len(body):
             raise OSError("the answer is incomplete or not HTTP")
         return int(status[1]), body
+
+    def _timed_out(self, method: str) -> FarmError:
+        return FARMD_TIMED_OUT.error(socket=self.path, within_s=self.timeout_s, may_be_done=method != "GET")
 
     def _unreachable(self, error: OSError) -> FarmError:
         kind = ANSWER_LOST

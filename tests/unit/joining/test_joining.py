@@ -9,6 +9,7 @@ import time
 from dataclasses import replace
 from email.utils import formatdate
 from ipaddress import ip_address, ip_interface
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,6 +22,7 @@ from farmd.findings.catalogue.founding import (
     ADDRESS_RESERVED,
     API_PORT_SILENT,
     CLOCKS_DIFFER,
+    JOIN_TIMED_OUT,
     NO_MEMBER_IN_FILE,
     PEER_CERTIFICATE_REJECTED,
     TOKEN_MISTYPED,
@@ -28,11 +30,12 @@ from farmd.findings.catalogue.founding import (
 from farmd.findings.catalogue.host import JOIN_TCP_CLOSED, JOIN_UDP_CLOSED
 from farmd.findings.catalogue.member_commands import ALREADY_A_MEMBER
 from farmd.joining import caller, certificates, echo, farm_text, founding
+from farmd.joining.caller import RemoteServer
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import JoinToken, fingerprint
 from farmd.model.nodes import Role
 from farmd.revisions.files import ClusterFiles, shared
-from tests.raising import assert_kind, raises_kind
+from tests.raising import assert_kind, raises_kind, raises_variant
 from tests.unit.farms import parse
 from tests.unit.joining.ports import ports
 
@@ -231,3 +234,9 @@ def test_a_certificate_for_another_address_is_not_called_a_closed_port() -> None
     error.verify_message = "IP address mismatch"
     assert_kind(caller.unreachable("192.0.2.21", error), PEER_CERTIFICATE_REJECTED, cause="IP address mismatch")
     assert_kind(caller.unreachable("192.0.2.21", ConnectionRefusedError()), API_PORT_SILENT, address="192.0.2.21")
+
+
+def test_a_server_that_does_not_answer_a_join_is_named(monkeypatch):
+    monkeypatch.setattr(RemoteServer, "_exchange", Mock(side_effect=TimeoutError))
+    with raises_variant(JOIN_TIMED_OUT, address="192.0.2.1"):
+        RemoteServer("192.0.2.1", certificates.make_authority("web")[0]).meet("secret")

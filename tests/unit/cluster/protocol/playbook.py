@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.memory.peers import boot_tag
-from farmd.cluster.protocol.values.commands import Command, Event, Halt, Happened, Send, WriteLease, WritePlanes
+from farmd.cluster.protocol.values.commands import Command, Event, Halt, Happened, Send, WriteLease
 from farmd.cluster.protocol.values.messages import ClusterMessage, Heard, Heartbeat, Propose, Repeat, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import Settings
@@ -178,6 +178,3 @@ class Playbook:
 
     def halted(self) -> bool:
         return any(isinstance(one, Halt) for one in self.did)
-
-    def wrote_planes(self) -> bool:
-        return any(isinstance(one, WritePlanes) for one in self.did)
