@@ -19,7 +19,7 @@
 #include <bpf/libbpf.h>
 #include "farm_abi.h"
 #include "hashkey.h"
-#include "planes.h"
+#include "bitmaps.h"
 #include "ring.h"
 #include "scoped.h"
 #include "syns.h"

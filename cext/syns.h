@@ -94,7 +94,7 @@ static uint64_t farm_first_syn(const void *memory, uint64_t since_ns)
 }
 
 // Runs one of the filter's programs on a SYN. The one that explains tells why the SYN goes where it goes.
-static int judge_syn(int program_fd, struct farm_syn *syn)
+static int classify_syn(int program_fd, struct farm_syn *syn)
 {
 	struct xdp_md context = {.data_end = syn->length, .ingress_ifindex = syn->ifindex};
 	LIBBPF_OPTS(bpf_test_run_opts, options, .data_in = syn->frame, .data_size_in = syn->length, .ctx_in = &context,
@@ -103,7 +103,7 @@ static int judge_syn(int program_fd, struct farm_syn *syn)
 	return bpf_prog_test_run_opts(program_fd, &options) ? FARM_NOT_VIP : options.retval >> 8 & 0xff;
 }
 
-// Gives the stack at most `most` unanswered SYNs, from number `at` on. `planes`: the buckets that count, one bit for
+// Gives the stack at most `most` unanswered SYNs, from number `at` on. `bitmaps`: the buckets that count, one bit for
 // each `place`. Each call into the kernel handles one SYN and runs the stack before it returns, so no queue overflows.
 // Returns the number to go on with, or 0 if none is left.
 //
@@ -111,8 +111,8 @@ static int judge_syn(int program_fd, struct farm_syn *syn)
 // clients whom another node can serve (ebpf/guard.h). So `explain` is asked first. Only the first SYN without a
 // listener is run through the filter, which raises the alarm. In delivery `directed` the filter would store each such
 // SYN again, and the replay would never end.
-static uint64_t farm_replay_syns(const struct farm_programs *programs, void *memory, const uint8_t *planes, uint64_t at,
-				 uint32_t most, uint32_t *answered)
+static uint64_t farm_replay_syns(const struct farm_programs *programs, void *memory, const uint8_t *bitmaps,
+				 uint64_t at, uint32_t most, uint32_t *answered)
 {
 	struct farm_syns *syns = memory;
 	uint64_t next = __atomic_load_n(&syns->next, __ATOMIC_ACQUIRE);
@@ -123,7 +123,7 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 	for (; at < next && most; at++) {
 		struct farm_syn *slot = &syns->slots[at % FARM_SYN_SLOTS];
 
-		if (!copy_syn(&syn, slot) || syn.answered || !(planes[syn.place >> 3] >> (syn.place & 7) & 1) ||
+		if (!copy_syn(&syn, slot) || syn.answered || !(bitmaps[syn.place >> 3] >> (syn.place & 7) & 1) ||
 		    syn.length > FARM_SYN_BYTES || !mend_syn(syn.frame, syn.length))
 			continue;
 		struct __sk_buff context = {.cb = {syn.place, syn.ifindex}};
@@ -131,9 +131,9 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 			    .ctx_in = &context, .ctx_size_in = sizeof(context));
 
 		most--;
-		if (judge_syn(programs->explain, &syn) == FARM_DROP_NO_LISTENER) {
+		if (classify_syn(programs->explain, &syn) == FARM_DROP_NO_LISTENER) {
 			if (!refused++)
-				judge_syn(programs->filter, &syn);
+				classify_syn(programs->filter, &syn);
 			continue;
 		}
 		if (!bpf_prog_test_run_opts(programs->replay, &options) && !options.retval) {

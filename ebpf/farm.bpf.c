@@ -44,7 +44,7 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 		return FARM_DROP_FRAGMENT_UNKNOWN;
 	copy = *p; // so that the packet itself can stay in registers
 	if (p->protocol == IPPROTO_UDP)
-		return bounded_reason(farm_judge_session(ctx, &copy, place, state, act));
+		return bounded_reason(farm_classify_session(ctx, &copy, place, state, act));
 	if (p->segment == DATAGRAM)
 		return state & FARM_OWN ? FARM_ACCEPT_FRESH_NEW : FARM_DROP_HELD_NEW;
 	if (p->segment == OPENING && state & FARM_OWN) {
@@ -73,9 +73,9 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 
 // Decides by the state of the bucket. In directed delivery this node sends on what another node serves, even after its
 // own lease: neighbours may know only this node's MAC, and the other node asks its own lease.
-static __always_inline struct farm_outcome judge_bucket(frame_context *ctx, const struct farm_table *t,
-							const struct packet *p, __u32 group, __u32 bucket, __u32 rule,
-							enum entry entry)
+static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, const struct farm_table *t,
+							   const struct packet *p, __u32 group, __u32 bucket,
+							   __u32 rule, enum entry entry)
 {
 	__u8 state = bucket_state(group, bucket);
 	struct farm_outcome result = outcome(FARM_DROP_LEASE_OVER, 0);
@@ -98,8 +98,8 @@ static __always_inline struct farm_outcome judge_bucket(frame_context *ctx, cons
 }
 
 // Finds the rule and the bucket, and decides.
-static __always_inline struct farm_outcome judge_packet(frame_context *ctx, const struct farm_table *t,
-							const struct packet *p, enum entry entry)
+static __always_inline struct farm_outcome classify_packet(frame_context *ctx, const struct farm_table *t,
+							   const struct packet *p, enum entry entry)
 {
 	const struct farm_rule *rule; // none: by client-ip, in group 0
 
@@ -114,12 +114,12 @@ static __always_inline struct farm_outcome judge_packet(frame_context *ctx, cons
 		if (!t->accept_without_rule)
 			return outcome(FARM_DROP_NO_RULE, 0);
 	}
-	return judge_bucket(ctx, t, p, rule->group, bucket_of(t, p, rule->affinity), rule->number, entry);
+	return classify_bucket(ctx, t, p, rule->group, bucket_of(t, p, rule->affinity), rule->number, entry);
 }
 
-// The long way: judges any IP packet. All fragments of a datagram go where its first one went, and are counted with it.
-// Returns the outcome in one number, because a __noinline function can return no struct.
-__noinline __u32 farm_judge_ip(frame_context *ctx, __u32 entry)
+// The long way: classifies any IP packet. All fragments of a datagram go where its first one went, and are counted with
+// it. Returns the outcome in one number, because a __noinline function can return no struct.
+__noinline __u32 farm_classify_ip(frame_context *ctx, __u32 entry)
 {
 	const struct farm_table *t = active_table();
 	struct packet p = {};
@@ -152,25 +152,25 @@ __noinline __u32 farm_judge_ip(frame_context *ctx, __u32 entry)
 			return pack(forward(ctx, *first));
 	}
 	fault = read_transport(ctx, &c, &p);
-	result = fault == FARM_UNDECIDED ? judge_packet(ctx, t, &p, entry) : outcome(fault, 0);
+	result = fault == FARM_UNDECIDED ? classify_packet(ctx, t, &p, entry) : outcome(fault, 0);
 	if (fragment == FIRST_FRAGMENT)
 		bpf_map_update_elem(&farm_fragments, &datagram, &result, BPF_ANY);
 	return pack(forward(ctx, result));
 }
 
-// Answers Neighbour Discovery. Not a part of farm_judge_ip(): both together need more stack than Linux 6.1 allows.
-__noinline int farm_judge_question(frame_context *ctx)
+// Answers Neighbour Discovery. Not a part of farm_classify_ip(): both together need more stack than Linux 6.1 allows.
+__noinline int farm_classify_question(frame_context *ctx)
 {
 	void *data = (void *)(long)ctx->data;
 	__be16 type;
 	void *at = after_ethernet(data, (void *)(long)ctx->data_end, &type);
 
-	return at && type == bpf_htons(ETH_P_IPV6) ? farm_judge_nd(ctx, offset_in(data, at)) : FARM_UNDECIDED;
+	return at && type == bpf_htons(ETH_P_IPV6) ? farm_classify_nd(ctx, offset_in(data, at)) : FARM_UNDECIDED;
 }
 
-// Judges a frame with more VLAN tags than we follow; `offset` is where the next tag begins. The stack removes any
+// Classifies a frame with more VLAN tags than we follow; `offset` is where the next tag begins. The stack removes any
 // number of tags. So a frame for a VIP must not pass here: nobody has looked up which node serves its client.
-__noinline int farm_judge_many_tags(frame_context *ctx, __u32 offset)
+__noinline int farm_classify_many_tags(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);
@@ -197,9 +197,9 @@ __noinline int farm_judge_many_tags(frame_context *ctx, __u32 offset)
 		   : FARM_NOT_VIP;
 }
 
-// Judges a frame whose first buffer still ends before its Ethernet header does. As with many tags, a frame for a VIP
-// must not pass. farmd notices such a driver (proof.h), and leaves it.
-__noinline int farm_judge_hidden(frame_context *ctx)
+// Classifies a frame whose first buffer still ends before its Ethernet header does. As with many tags, a frame for a
+// VIP must not pass. farmd notices such a driver (proof.h), and leaves it.
+__noinline int farm_classify_hidden(frame_context *ctx)
 {
 	const struct farm_table *t = active_table();
 	struct farm_address ipv6 = {};
@@ -227,7 +227,7 @@ __noinline int farm_judge_hidden(frame_context *ctx)
 	return FARM_NOT_VIP;
 }
 
-static __always_inline int judge(frame_context *ctx, enum entry entry)
+static __always_inline int classify(frame_context *ctx, enum entry entry)
 {
 	void *data, *frame_end, *at;
 	int verdict = LONG_WAY;
@@ -239,15 +239,15 @@ static __always_inline int judge(frame_context *ctx, enum entry entry)
 	frame_end = (void *)(long)ctx->data_end;
 	at = after_ethernet(data, frame_end, &type);
 	if (unlikely(!at))
-		return end(ctx, entry, bounded_reason(farm_judge_hidden(ctx)), 0);
+		return end(ctx, entry, bounded_reason(farm_classify_hidden(ctx)), 0);
 	if (likely(type == bpf_htons(ETH_P_IP)))
-		verdict = judge_plain_ipv4(ctx, entry, at, frame_end);
+		verdict = classify_plain_ipv4(ctx, entry, at, frame_end);
 	else if (likely(type == bpf_htons(ETH_P_IPV6)))
-		verdict = judge_plain_ipv6(ctx, entry, at, frame_end);
+		verdict = classify_plain_ipv6(ctx, entry, at, frame_end);
 	else if (type == bpf_htons(ETH_P_ARP))
-		return end(ctx, entry, bounded_reason(farm_judge_arp(ctx, at - data)), 0);
+		return end(ctx, entry, bounded_reason(farm_classify_arp(ctx, at - data)), 0);
 	else if (is_tag(type))
-		return end(ctx, entry, bounded_reason(farm_judge_many_tags(ctx, at - data)), 0);
+		return end(ctx, entry, bounded_reason(farm_classify_many_tags(ctx, at - data)), 0);
 	else if (type == bpf_htons(FARM_PROOF_TYPE))
 		return stamp_proof(ctx, at);
 	else
@@ -256,15 +256,15 @@ static __always_inline int judge(frame_context *ctx, enum entry entry)
 		return verdict;
 	if (unlikely(pull_all_headers(ctx)))
 		return end(ctx, entry, FARM_DROP_HEADER_CHAIN, 0);
-	verdict = farm_judge_question(ctx);
-	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? farm_judge_ip(ctx, entry) : (__u32)verdict);
+	verdict = farm_classify_question(ctx);
+	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? farm_classify_ip(ctx, entry) : (__u32)verdict);
 }
 
 // The program that is attached.
 SEC(FILTER_SECTION)
 int farm_filter(frame_context *ctx)
 {
-	return hook_verdict(ctx, unlikely(is_abandoned()) ? XDP_PASS : judge(ctx, ACT));
+	return hook_verdict(ctx, unlikely(is_abandoned()) ? XDP_PASS : classify(ctx, ACT));
 }
 
 // Its twin for BPF_PROG_TEST_RUN, never attached: counts nothing, and tells the reason (bits 8..15) and the rule
@@ -272,7 +272,7 @@ int farm_filter(frame_context *ctx)
 SEC(FILTER_SECTION)
 int farm_explain(frame_context *ctx)
 {
-	return judge(ctx, EXPLAIN);
+	return classify(ctx, EXPLAIN);
 }
 
 char farm_license[] SEC("license") = "Dual BSD/GPL";

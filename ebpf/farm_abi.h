@@ -52,7 +52,7 @@ enum farm_limit {
 	    180, // seconds after its last datagram in which a session counts; WireGuard's keys live as long
 };
 
-// State of a bucket: one byte of the group's planes, so that a move of a bucket is one store and needs no lock.
+// State of a bucket: one byte of the group's bitmaps, so that a move of a bucket is one store and needs no lock.
 enum farm_state {
 	FARM_OWN = 1,	// ours: accept
 	FARM_HELD = 2,	// moved away, its connections may still live here
@@ -193,7 +193,7 @@ struct farm_active {
 	__u32 abi; // FARM_ABI_VERSION of who made the maps
 };
 
-struct farm_planes {
+struct farm_bitmaps {
 	__u8 state[FARM_BUCKETS]; // bits of enum farm_state
 };
 

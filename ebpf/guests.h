@@ -118,7 +118,7 @@ static __always_inline void copy_inward(struct __sk_buff *skb, const struct farm
 	bpf_skb_store_bytes(skb, 0, &h->eth, 2 * ETH_ALEN, 0);
 }
 
-// Judges a frame that this host sends. Returns the verdict.
+// Classifies a frame that this host sends. Returns the verdict.
 __noinline int farm_to_guest(struct __sk_buff *skb)
 {
 	const struct farm_table *t = active_table();
@@ -254,8 +254,8 @@ static __always_inline void steer(struct __sk_buff *skb, const struct farm_table
 		bpf_skb_store_bytes(skb, 0, &to, ETH_ALEN, 0);
 }
 
-// Judges a guest's packet for a VIP: decide() in farm.bpf.c, but a UDP session goes to its bucket's owner.
-__noinline int farm_judge_guests_packet(struct __sk_buff *skb, const struct head *h, struct packet *p, __u32 place)
+// Classifies a guest's packet for a VIP: decide() in farm.bpf.c, but a UDP session goes to its bucket's owner.
+__noinline int farm_classify_guests_packet(struct __sk_buff *skb, const struct head *h, struct packet *p, __u32 place)
 {
 	const struct farm_table *t = active_table();
 	const struct farm_rule *rule = &t->rules[0];
@@ -306,7 +306,7 @@ __noinline int farm_is_farms_mac(__u64 mac, __u32 place)
 	return is_node_at(place, mac);
 }
 
-// Judges a frame that leaves interface `place` and is not this host's own. Returns the verdict.
+// Classifies a frame that leaves interface `place` and is not this host's own. Returns the verdict.
 __noinline int farm_from_guest(struct __sk_buff *skb, __u32 place)
 {
 	const struct farm_table *t = active_table();
@@ -332,7 +332,7 @@ __noinline int farm_from_guest(struct __sk_buff *skb, __u32 place)
 	if (!p.vip || same_address(p.client, p.vip_address) || !farm_is_farms_mac(mac_number(h.eth.to), place))
 		return TC_ACT_UNSPEC;
 	note_guest(&h, p.client);
-	return farm_judge_guests_packet(skb, &h, &p, place);
+	return farm_classify_guests_packet(skb, &h, &p, place);
 }
 
 // The verdict on a frame that the fence lets leave.

@@ -225,7 +225,7 @@ static __always_inline long pull_headers(frame_context *ctx)
 
 #else
 
-// Headers in further buffers stay hidden, and farm_judge_hidden() decides.
+// Headers in further buffers stay hidden, and farm_classify_hidden() decides.
 static __always_inline long pull_headers(frame_context *ctx)
 {
 	(void)ctx;

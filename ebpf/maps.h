@@ -18,9 +18,10 @@ struct farm_active farm_in_use SEC(".data.farm_active") = {.abi = FARM_ABI_VERSI
 // VIPs, rules, interfaces and the hash key, by generation. Written by the daemon.
 struct farm_table farm_generations[FARM_GENERATIONS] SEC(".data.farm_tables");
 
-// The state of every bucket, by group. Written by the engine (farm_write_planes() in cext/libbpf.c). A bucket is one
+// The state of every bucket, by group. Written by the engine (farm_write_bitmaps() in cext/libbpf.c). A bucket is one
 // byte, so a packet sees its old state or its new one, never a mixture.
-struct farm_planes farm_groups[FARM_GROUPS] SEC(".data.farm_planes");
+// The section names the pin, which the next release must find.
+struct farm_bitmaps farm_groups[FARM_GROUPS] SEC(".data.farm_planes");
 
 // Delivery `directed`: where frames are sent on to, and by which MAC address. Written by the engine; else unused.
 struct farm_routes farm_targets[FARM_GROUPS] SEC(".data.farm_routes");

@@ -130,8 +130,8 @@ static __always_inline __u64 differs(const struct farm_table *t, const frame_con
 	return found ^ wanted;
 }
 
-// Judges an ARP frame, whose ARP header begins at `offset`. Returns an enum farm_reason.
-__noinline int farm_judge_arp(frame_context *ctx, __u32 offset)
+// Classifies an ARP frame, whose ARP header begins at `offset`. Returns an enum farm_reason.
+__noinline int farm_classify_arp(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);
@@ -247,10 +247,10 @@ static __always_inline enum farm_reason answer_nd(frame_context *ctx, const __u8
 	return FARM_ND_ANSWERED;
 }
 
-// Judges a Neighbour Solicitation without extension headers, whose IPv6 header begins at `offset`. Returns an enum
+// Classifies a Neighbour Solicitation without extension headers, whose IPv6 header begins at `offset`. Returns an enum
 // farm_reason; FARM_UNDECIDED if the packet is none, or does not ask for a VIP. Does not verify the checksum: an answer
 // to a damaged question harms nobody.
-__noinline int farm_judge_nd(frame_context *ctx, __u32 offset)
+__noinline int farm_classify_nd(frame_context *ctx, __u32 offset)
 {
 	const struct farm_table *t = active_table();
 	struct cursor c = cursor_at(ctx, offset);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // The fast lane takes nearly all traffic: whole TCP and UDP packets without IP options, for which no socket has to be
-// asked. It must decide as farm_judge_ip() does, except that only it knows probes. LONG_WAY: the packet is of another
-// kind, so that function judges it.
+// asked. It must decide as farm_classify_ip() does, except that only it knows probes. LONG_WAY: the packet is of
+// another kind, so that function classifies it.
 #ifndef FARM_PLAIN_H
 #define FARM_PLAIN_H
 
@@ -78,8 +78,8 @@ static __always_inline int end_without_rule(frame_context *ctx, enum entry entry
 
 // Asks for room for a TCP header also if the packet is UDP, which saves a comparison. Frames from a wire are long
 // enough; a shorter one takes the long way.
-static __always_inline int judge_plain_ipv4(frame_context *ctx, enum entry entry, const struct iphdr *ip,
-					    const void *frame_end)
+static __always_inline int classify_plain_ipv4(frame_context *ctx, enum entry entry, const struct iphdr *ip,
+					       const void *frame_end)
 {
 	const struct farm_table *t = active_table();
 	const struct tcphdr *tcp = (const void *)(ip + 1);
@@ -121,8 +121,8 @@ static __always_inline int judge_plain_ipv4(frame_context *ctx, enum entry entry
 	return end_plain(ctx, entry, rule, farm_bucket_ipv4(&t->hash, client, extra), tcp, ip->protocol);
 }
 
-static __always_inline int judge_plain_ipv6(frame_context *ctx, enum entry entry, const struct ipv6hdr *ip,
-					    const void *frame_end)
+static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry entry, const struct ipv6hdr *ip,
+					       const void *frame_end)
 {
 	const struct farm_table *t = active_table();
 	const struct tcphdr *tcp = (const void *)(ip + 1);

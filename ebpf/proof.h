@@ -7,7 +7,8 @@
 #include <linux/pkt_cls.h>
 #include "table.h"
 
-// The filter stamps such a frame if it could also have judged a client's: it sees the headers and knows the interface.
+// The filter stamps such a frame if it could also have classified a client's: it sees the headers and knows the
+// interface.
 static __always_inline int stamp_proof(frame_context *ctx, const struct farm_proof *proof)
 {
 	const struct farm_proof stamped = {FARM_PROOF_MAGIC, 1};

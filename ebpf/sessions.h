@@ -147,9 +147,9 @@ static __always_inline struct farm_session *find_session(const struct packet *p,
 // that we see is noted with that id. If it goes on with another one, the session began with that packet. If it goes on
 // with the same, it had an answer before, and the session is older than the move.
 //
-// Judges a UDP packet of a bucket in transition, which has this state. Returns an enum farm_reason. `act`: notes the
-// session.
-__noinline int farm_judge_session(frame_context *ctx, const struct packet *p, __u32 place, __u32 state, __u32 act)
+// Classifies a UDP packet of a bucket in transition, which has this state. Returns an enum farm_reason. `act`: notes
+// the session.
+__noinline int farm_classify_session(frame_context *ctx, const struct packet *p, __u32 place, __u32 state, __u32 act)
 {
 	struct farm_session_ends ends = {};
 	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// Look-ups in the table, the planes and the counters.
+// Look-ups in the table, the bitmaps and the counters.
 #ifndef FARM_TABLE_H
 #define FARM_TABLE_H
 
@@ -188,9 +188,9 @@ static __always_inline __u32 bucket_of(const struct farm_table *t, const struct 
 // Bits of enum farm_state.
 static __always_inline __u8 bucket_state(__u32 group, __u32 bucket)
 {
-	const struct farm_planes *planes = &farm_groups[group & (FARM_GROUPS - 1)];
+	const struct farm_bitmaps *bitmaps = &farm_groups[group & (FARM_GROUPS - 1)];
 
-	return *(volatile const __u8 *)&planes->state[bucket & (FARM_BUCKETS - 1)];
+	return *(volatile const __u8 *)&bitmaps->state[bucket & (FARM_BUCKETS - 1)];
 }
 
 static __always_inline void count(enum farm_reason reason, __u32 rule)

@@ -285,7 +285,7 @@ class Client:
     def drill(self, module: str, *, standby: bool = False) -> Answer[Operation]:
         """Begin to hand a module over to its other node and back; an event of this node reports the result.
 
-        `standby`: nothing moves; the other node starts the application on a clone of its copy.
+        `standby`: nothing moves; the other node starts the application on a clone of its replica.
         """
         return self._call("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
 

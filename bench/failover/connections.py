@@ -49,12 +49,12 @@ def main() -> int:
     parser.add_argument("--connections", type=int, default=200)
     parser.add_argument("--rounds", type=int, default=3)
     only = parser.add_mutually_exclusive_group()
-    only.add_argument("--plain-swap", action="store_true", help="only with planes that are simply replaced")
+    only.add_argument("--plain-swap", action="store_true", help="only with bitmaps that are simply replaced")
     only.add_argument("--kept", action="store_true", help="only as farmd does it")
     arguments = parser.parse_args()
     kinds = [False] * (not arguments.plain_swap) + [True] * (not arguments.kept)
     runs = {_kind(plain): campaign(arguments.connections, arguments.rounds, plain_swap=plain) for plain in kinds}
-    headers = ("planes", "change", "connections", "lost (median)", "lost (worst)", "astray", "buckets moved")
+    headers = ("bitmaps", "change", "connections", "lost (median)", "lost (worst)", "astray", "buckets moved")
     rows = [
         (kind, change, arguments.connections, *_figures(one))
         for kind, run in runs.items()

@@ -29,9 +29,9 @@ from typing import Any, TypeVar
 from bench.models.hunting import Catch, all_caught, catches, first_catch, hunt_all, options_for, short
 from bench.report import RESULTS, publish, spread, table
 from farmd.config.farm.values import Timing
-from tests.sim import failing, heirs, reform, reform_mutants
+from tests.sim import failing, reform, reform_mutants, successors
 from tests.sim.forgotten import (
-    forgotten_by_heirs,
+    forgotten_by_successors,
     forgotten_clients,
     forgotten_promise,
     forgotten_roll,
@@ -54,7 +54,7 @@ HISTORIES: dict[str, Callable[[int], Outcome]] = {
     "storms": ride,
     "failing": failing.ride,
     "reforms": reform.ride,
-    "heirs": heirs.ride,
+    "heirs": successors.ride,
 }
 _AIMED_AT_REFORMS = {
     reform_mutants.Mutant.NO_DISK: forgotten_roll,
@@ -138,9 +138,9 @@ def caught(seed: int, mutant: Mutant) -> str | None:
     return ride(seed).violation
 
 
-def caught_in_heirs(seed: int, mutant: heirs.Mutant) -> str | None:
+def caught_in_successors(seed: int, mutant: successors.Mutant) -> str | None:
     """As `caught`, for a safeguard of the hand-over."""
-    return forgotten_by_heirs(seed) if mutant is heirs.Mutant.NO_PROMISES else heirs.ride(seed).violation
+    return forgotten_by_successors(seed) if mutant is successors.Mutant.NO_PROMISES else successors.ride(seed).violation
 
 
 def caught_in_reforms(seed: int, mutant: reform_mutants.Mutant) -> str | None:
@@ -152,7 +152,7 @@ HUNTS: dict[type[StrEnum], tuple[Callable[..., Any], Callable[..., str | None]]]
     Mutant: (mutated, caught),
     failing.Mutant: (failing.mutated, lambda seed, _: failing.ride(seed).violation),
     reform_mutants.Mutant: (reform_mutants.mutated, caught_in_reforms),
-    heirs.Mutant: (heirs.mutated, caught_in_heirs),
+    successors.Mutant: (successors.mutated, caught_in_successors),
 }
 """For each kind of mutant: what puts it in force, and what exposes it."""
 

@@ -4,7 +4,7 @@
     python -m bench.models.joint --seeds 5000 --jobs 2 --mutants
     python -m bench.models.joint --show 17
 
-The third vote is a node, a witness or a store, by turns. `--show` prints the faults and events of one seed. The exit
+The tiebreaker is a node, a witness or a store, by turns. `--show` prints the faults and events of one seed. The exit
 code is 0 only if no promise was broken, the database always came back by itself, and every mutant was caught.
 """
 

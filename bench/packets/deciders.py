@@ -18,16 +18,16 @@ from bench.packets.jhash import node_of
 from bench.packets.live import Sender
 from farmd.base.clock import boot_ns
 from farmd.config.farm.values import AttachMode
+from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.control import Filter, purge
 from farmd.filter.hash import bucket_of
 from farmd.filter.kernel import FilterLink
-from farmd.filter.planes import KernelPlanes
 from farmd.host.net import interfaces
 from farmd.host.net.link_ioctl import number_of
-from farmd.model.buckets import NO_OWNERS, assign, plane_of
+from farmd.model.bitmaps import Bitmaps
+from farmd.model.buckets import NO_OWNERS, assign, bitmap_of
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 from farmd.model.rules import Affinity
 from tests.unit import farms
 from tests.unit.namespaces import Namespace
@@ -105,9 +105,9 @@ def farmd(hub: Namespace) -> Iterator[Decider]:
         config = replace(farms.config(), pin_dir=pins, attach_mode=AttachMode.NATIVE)
         try:
             made.node.run(Filter.attach, config, farms.KEY, [_facts(made)]).close()
-            control = KernelPlanes(pins)
+            control = KernelBitmaps(pins)
             control.renew(boot_ns() + _LEASE_NS)
-            control.write(0, Planes(own=plane_of(_OWNERS, NodeId(0))))
+            control.write(0, Bitmaps(own=bitmap_of(_OWNERS, NodeId(0))))
             control.close()
             yield made
         finally:

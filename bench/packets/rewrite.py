@@ -25,11 +25,11 @@ from ipaddress import IPv4Address, IPv6Address
 
 from bench.packets.realtime import take_cpu
 from bench.report import percentile, publish, table
+from farmd.filter.bitmaps import KernelBitmaps, bitmap_of
 from farmd.filter.hash import bucket_of
-from farmd.filter.planes import KernelPlanes, plane_of
+from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, release
 from farmd.model.buckets import BUCKETS, NO_OWNERS, assign
 from farmd.model.nodes import MAX_NODES, BootId, NodeId
-from farmd.model.planes import CLOSED, Planes, acquire, release
 from farmd.model.rules import MAX_SHARED_GROUPS, Affinity
 from farmd.model.view import Ballot, View, successor, weights_table
 from tests.packet.rig import KEY, Rig
@@ -51,32 +51,32 @@ def first_view(draw: random.Random) -> View:
 
 
 class Node:
-    """What the engine does with its planes when the view changes, to a real filter."""
+    """What the engine does with its bitmaps when the view changes, to a real filter."""
 
-    def __init__(self, control: KernelPlanes, view: View) -> None:
+    def __init__(self, control: KernelBitmaps, view: View) -> None:
         self._control = control
         self.view = view
-        self.planes: tuple[Planes, ...] = (CLOSED,) * GROUPS
-        self.shares = view.shares(ME, plane_of)
+        self.bitmaps: tuple[Bitmaps, ...] = (CLOSED,) * GROUPS
+        self.shares = view.shares(ME, bitmap_of)
         self.open()
 
     def release(self, view: View) -> None:
         """A view is decided: close what it does not give us."""
         self.view = view
-        self.shares = view.shares(ME, plane_of)
-        self._write(tuple(release(planes, share) for planes, share in zip(self.planes, self.shares, strict=True)))
+        self.shares = view.shares(ME, bitmap_of)
+        self._write(tuple(release(bitmaps, share) for bitmaps, share in zip(self.bitmaps, self.shares, strict=True)))
 
     def open(self) -> None:
         """The view has started: open what it gives us, all of it contested."""
         self._write(
-            tuple(acquire(planes, share, share) for planes, share in zip(self.planes, self.shares, strict=True))
+            tuple(acquire(bitmaps, share, share) for bitmaps, share in zip(self.bitmaps, self.shares, strict=True))
         )
 
-    def _write(self, planes: tuple[Planes, ...]) -> None:
-        for group, wanted in enumerate(planes):
-            if wanted != self.planes[group]:
+    def _write(self, bitmaps: tuple[Bitmaps, ...]) -> None:
+        for group, wanted in enumerate(bitmaps):
+            if wanted != self.bitmaps[group]:
                 self._control.write(group, wanted)
-        self.planes = planes
+        self.bitmaps = bitmaps
 
     def check(self) -> None:
         """SystemExit unless the filter has what the view gives us."""

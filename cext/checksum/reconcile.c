@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Makes one name like the source's, by the verdict of judge.c: type, links, metadata. Contents follow in contents.c.
+// Makes one name like the source's, by the verdict of classify.c: type, links, metadata. Contents follow in contents.c.
 //
 //   verdict          a copying pass                                    a reporting pass
 //   NAME_EQUAL       nothing                                           nothing
@@ -153,7 +153,7 @@ int reconcile(struct target *target, struct listing *listing, const struct entry
 {
 	struct verdict verdict = {.is = NAME_EQUAL};
 
-	if (judge(target, listing, wanted, &verdict))
+	if (classify(target, listing, wanted, &verdict))
 		return -1;
 	if (verdict.shared)
 		run_report(&target->run, CHECKSUM_LINKS, 0, listing->folder->path, wanted->name);

@@ -148,7 +148,7 @@ static inline struct digest name_key(struct target *target, const char *name)
 	return digest_of(&target->run.secret, name, strlen(name));
 }
 
-// judge.c: compares an entry of the source's list (`wanted`) with the target's entry of that name (`mine`)
+// classify.c: compares an entry of the source's list (`wanted`) with the target's entry of that name (`mine`)
 struct verdict {
 	enum {
 		NAME_EQUAL,
@@ -167,7 +167,8 @@ struct verdict {
 	struct entry mine;
 	int other_meta, with_xattrs; // metadata differ; the extended attributes must be set, too
 };
-int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict);
+int classify(struct target *target, struct listing *listing, const struct entry_message *wanted,
+	     struct verdict *verdict);
 struct links *links_of(struct target *target, const struct listing *listing);
 // Enters in the table of hard links that the source's inode has this name, and that its copy on the target is `inode`.
 // `inode` is 0 if a reporting pass found no copy.

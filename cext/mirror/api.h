@@ -36,7 +36,7 @@ enum mirror_event_kind {
 	MIRROR_EVENT_WHOLE,	      // all of the file `handle`; dirty.c says when
 	MIRROR_EVENT_NAME,	      // the name `text` in the directory `handle`, and what is below
 	MIRROR_EVENT_REPORTING_AGAIN, // answers mirror_report_again: from here on each extent is reported again
-	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the copies were equal, and later changes go to both
+	MIRROR_EVENT_ATTACHED,	      // a peer is attached: the replicas were equal, and later changes go to both
 	MIRROR_EVENT_DISK_FAILED,     // this node's disk failed; text = why
 	MIRROR_EVENT_SLOW,	      // changes wait for the peer: its disk is slow or full, or it is silent
 	MIRROR_EVENT_ABORTED	      // the kernel has ended the mount's connection; repeated until mirror_stop
@@ -108,9 +108,9 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 // still mounted, and goes on working.
 int mirror_stop(struct mirror *fs, int force);
 void mirror_free(struct mirror *fs);
-// Sends every change to the peer from now on. The peer's copy must be equal to this node's. `stream_id` must be new for
-// each connection. This function and mirror_freeze wait for the changes under way, so the thread that confirms events
-// must not call them.
+// Sends every change to the peer from now on. The peer's replica must be equal to this node's. `stream_id` must be new
+// for each connection. This function and mirror_freeze wait for the changes under way, so the thread that confirms
+// events must not call them.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
 // Two ways out of the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
 // mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
@@ -180,7 +180,7 @@ int mirror_remove_attribute(int fd, const char *name);
 int mirror_make_directory(int parent, const char *name);
 
 struct receiver_config {
-	int backing; // directory fd of this node's copy
+	int backing; // directory fd of this node's replica
 	int fd;	     // the socket to the primary
 	struct mirror_tls *tls;
 	int stop_fd; // if this is readable, the receiver ends when it next waits for frames or for room
@@ -215,9 +215,10 @@ int receiver_run(const struct receiver_config *config, struct receiver_result *r
 // Pauses every stream that this process receives, for `ms` from the call on. On return no change is under way.
 // If `ms` is 0, the call ends the pause instead.
 void receiver_pause(uint32_t ms);
-// Says where the receiver has written, for a *trial*: a test start of the application on a clone of the copy (pause.c).
-// *Piece* n is the 64 KiB at offset n * 64 KiB, modulo 1 TiB; the receiver does not note in which file. Puts the
-// numbers of at most `room` written pieces into `out`, and forgets those pieces. Returns how many numbers `out` holds.
+// Says where the receiver has written, for a *trial*: a test start of the application on a clone of the replica
+// (pause.c). *Piece* n is the 64 KiB at offset n * 64 KiB, modulo 1 TiB; the receiver does not note in which file. Puts
+// the numbers of at most `room` written pieces into `out`, and forgets those pieces. Returns how many numbers `out`
+// holds.
 uint32_t receiver_written(uint32_t *out, uint32_t room);
 
 #endif

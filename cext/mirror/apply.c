@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The secondary applies one frame to its copy. A frame names an inode by its *fid*, a number that the primary chose
+// The secondary applies one frame to its replica. A frame names an inode by its *fid*, a number that the primary chose
 // (wire.h). wire_check_payload() has checked that the frame's file names have no slash, and are neither "." nor "..".
 #define _GNU_SOURCE
 #include <errno.h>
@@ -150,7 +150,7 @@ static int do_copy(struct job *job)
 		ssize_t n = copy_file_range(fd, &from, job->fd, &to, left, 0);
 
 		if (n <= 0)
-			error = n < 0 ? -errno : -EIO; // shorter than at the primary: the copies differ
+			error = n < 0 ? -errno : -EIO; // shorter than at the primary: the replicas differ
 		else
 			left -= (uint64_t)n;
 	}

@@ -10,7 +10,7 @@
 int mirror_open_below(int root, const char *path, int flags)
 {
 	// ENAMETOOLONG ends a resync from the log. The checksum engine, which accepts longer paths, then compares
-	// the two copies.
+	// the two replicas.
 	if (strlen(path) >= PATH_MAX)
 		return -ENAMETOOLONG;
 	return or_errno(open_below(root, path, flags | O_NOFOLLOW));

@@ -195,7 +195,7 @@ static int check_stream_id(struct mirror *fs, uint64_t stream_id)
 
 // Enters MIRROR_PAIRED and starts the stream's two threads. `*code` gets 0 or -errno.
 // Returns the operations that have waited without a peer. The caller may answer them, because the resync has sent their
-// changes to the peer. It may answer fsyncs, too: the peer syncs its disk before its copy counts as in sync.
+// changes to the peer. It may answer fsyncs, too: the peer syncs its disk before its replica counts as in sync.
 static struct pending *begin_stream(struct mirror *fs, struct transport transport, uint64_t stream_id, uint64_t epoch,
 				    int *code)
 {

@@ -110,7 +110,7 @@ static bool overlaps(const struct writing *one, const struct writing *list)
 }
 
 // Waits until no other worker writes any of these bytes. The kernel does not keep asynchronous O_DIRECT writes apart.
-// Without this: 1. Two writes are sent as A, B. 2. They are made here as B, A, and the copies differ.
+// Without this: 1. Two writes are sent as A, B. 2. They are made here as B, A, and the replicas differ.
 static void begin_writing(struct mirror *fs, struct writing *writing)
 {
 	HOLD_LOCK(&fs->writings_lock);

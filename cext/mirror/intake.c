@@ -63,7 +63,8 @@ static bool is_over(struct receiver *receiver)
 }
 
 // Applies a frame. While the disk is full, tries the frame again until there is room, or until is_over().
-// Applications on the primary wait meanwhile. No frame is skipped, so this copy stays consistent, and may be promoted.
+// Applications on the primary wait meanwhile. No frame is skipped, so this replica stays consistent, and may be
+// promoted.
 static int apply_when_room(struct receiver *receiver, struct intake *intake, const struct frame *frame,
 			   const char *payload)
 {
@@ -88,7 +89,7 @@ static int apply_one(struct receiver *receiver, struct intake *intake, const str
 		return refuse_frame(receiver, wrong);
 	error = apply_when_room(receiver, intake, frame, payload);
 	if (error == -EIO)
-		distrust_copy(receiver);
+		distrust_replica(receiver);
 	if (error) {
 		acknowledge(receiver, intake);
 		send_ack(receiver, ACK_ERROR, frame->seq, frame->op, -error);

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-// Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the copy. The
+// Pauses the stream on the secondary for a moment, so that a trial can make a consistent clone of the replica. The
 // primary's changes wait meanwhile; send_alive() tells the primary that this process is alive.
 // A *trial* is a test start of the application on that clone.
 //
-// In image mode the copy is one file, the *image*, which is too large to be read in that moment. So the trial copies
+// In image mode the replica is one file, the *image*, which is too large to be read in that moment. So the trial copies
 // the image beforehand. Then it copies again only the pieces of 64 KiB that the receiver has noted as written.
 // The receiver notes writes to every file, also in the mirror's other directories, and does not note which file it
 // wrote. So the trial may copy a piece of the image that has not changed, which only costs a little time.
@@ -19,7 +19,7 @@
 // A bit for each piece. note_written() sets the bit after the write. receiver_written() clears it before the trial
 // reads the piece. So a write that the trial has missed leaves its bit set for the next receiver_written().
 static _Atomic uint64_t written[WRITTEN_PIECES / 64];
-static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the copy
+static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that holds it may change the replica
 // 0: the stream is not paused. receiver_pause() stores it before it takes `applying`, and is_paused() loads it under
 // that lock. So no change begins after receiver_pause() has returned, until the pause ends.
 static _Atomic uint64_t paused_until_ns;

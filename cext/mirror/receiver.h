@@ -97,9 +97,9 @@ void note_acked(struct receiver *receiver, uint64_t seq);
 // Call this when the disk has failed, before the primary is told. It notes durably that the next resync must read this
 // copy from the disk, past the page cache. The kernel reports a failed write only once, and then shows the lost data
 // from that cache.
-void distrust_copy(const struct receiver *receiver);
-// The file "before" holds this node's record from before the resync (`CopySnapshot.before`). While that record is
-// there, the agent takes the copy for unchanged. So call this before each change to the copy: it empties the file
+void distrust_replica(const struct receiver *receiver);
+// The file "before" holds this node's record from before the resync (`ReplicaSnapshot.before`). While that record is
+// there, the agent takes the replica for unchanged. So call this before each change to the replica: it empties the file
 // durably, once for each stream. 0 or -errno; after an error the change must not be made.
 int invalidate_old_record(struct receiver *receiver);
 // Queues an fsync that came in the stream. Skips the fsync if the primary does not wait for it and a queued fsync

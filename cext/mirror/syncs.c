@@ -9,7 +9,7 @@
 #include "receiver.h"
 
 // This works on a full disk, too: the agent has made the flag file (flagfile.py), and this only overwrites its start.
-void distrust_copy(const struct receiver *receiver)
+void distrust_replica(const struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;
 	AUTO_CLOSE int fd = folder < 0 ? -1 : openat(folder, "untrusted", O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
@@ -20,7 +20,7 @@ void distrust_copy(const struct receiver *receiver)
 	fsync(folder);
 }
 
-// Empties the file `before`: once the copy changes, the record from before the resync no longer describes it.
+// Empties the file `before`: once the replica changes, the record from before the resync no longer describes it.
 int invalidate_old_record(struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;
@@ -63,7 +63,7 @@ void sync_finish(struct receiver *receiver, struct sync_job *job)
 	int code = sync_in_turn(receiver, job);
 
 	if (code)
-		distrust_copy(receiver);
+		distrust_replica(receiver);
 	if (!send_ack(receiver, code ? ACK_ERROR : ACK_DURABLE, job->seq, job->op, code) && !code)
 		note_acked(receiver, job->seq); // what is durable is also applied
 	close(job->fd);

@@ -18,7 +18,7 @@ from farmd.findings.catalogue.accounts import (
     SESSION_WITHOUT_CLUSTER,
     TICKET_UNCHECKABLE,
 )
-from farmd.model.callers import STRANGER, AccessRole, Caller
+from farmd.model.callers import ANONYMOUS, AccessRole, Caller
 
 _SCHEME = "Bearer "
 _SESSION, _TOKEN = "session.", "token."
@@ -42,7 +42,7 @@ class Authenticator:
         invalid.
         """
         if not authorization:
-            return STRANGER if local is None else Caller(local, AccessRole.ADMIN), ""
+            return ANONYMOUS if local is None else Caller(local, AccessRole.ADMIN), ""
         text = authorization.removeprefix(_SCHEME)
         if self._ring is None or text == authorization:
             raise PASS_UNCHECKABLE.error()

@@ -21,7 +21,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import exchange
-from farmd.config.positions import Mistake
+from farmd.config.positions import ValidationError
 from farmd.config.toml_text import config_error, read_text, tables
 from farmd.findings.catalogue.other_systems import (
     EMAIL_NOT_VERIFIED,
@@ -73,12 +73,12 @@ def read_provider(folder: Path) -> OpenIdProvider | None:
     values = tables(text, file)
     known = [one.name for one in fields(OpenIdProvider)]
     found = [
-        Mistake((name,), f'"{name}" is an unknown setting, or is not a string', f"It has {', '.join(known)}.")
+        ValidationError((name,), f'"{name}" is an unknown setting, or is not a string', f"It has {', '.join(known)}.")
         for name, value in values.items()
         if name not in known or not isinstance(value, str)
     ]
     if not found and not ({"issuer", "client", "secret"} <= values.keys() and values["issuer"].startswith("https://")):
-        found = [Mistake((), "it must set issuer (https://...), client and secret", "Write them there.")]
+        found = [ValidationError((), "it must set issuer (https://...), client and secret", "Write them there.")]
     if found:
         raise config_error(found, text, file)
     return OpenIdProvider(**values)

@@ -46,11 +46,11 @@ def closest(word: str, known: Sequence[str]) -> str:
 
 
 def with_node_name(node: str, text: str) -> str:
-    """Put the name `node` in place of "this node", "this server" and "this copy" in a text from that node.
+    """Put the name `node` in place of "this node", "this server" and "this replica" in a text from that node.
 
     Only for showing it among the texts of other nodes. A text with other words stays as it is, and is still true.
     """
-    return re.sub(r"\bthis (node|server)\b", node, text).replace("this copy", f"{node}'s copy")
+    return re.sub(r"\bthis (node|server)\b", node, text).replace("this replica", f"{node}'s replica")
 
 
 def said_of(subject: str, clause: str) -> str:

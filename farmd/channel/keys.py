@@ -104,7 +104,8 @@ class Keys:
     def server(self) -> ssl.SSLContext:
         """TLS for the side that is called. The caller must have a certificate of the same authority.
 
-        Strangers may call, and reading the keys is slow. So all callers share one context, until a file changes.
+        Unauthenticated clients may call, and reading the keys is slow. So all callers share one context, until a file
+        changes.
         """
         found = [(self.folder / name).stat() for name in _FILES]
         return _server(self.folder, tuple((each.st_ino, each.st_ctime_ns, each.st_size) for each in found))

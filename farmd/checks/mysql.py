@@ -12,7 +12,7 @@ from farmd.checks.tcp import DatabaseProbe
 _REFUSAL = 0xFF
 _TOO_MANY = 1040
 """The error "too many connections". It does not mean that the database is ill."""
-_STRANGER = 1130
+_HOST_NOT_ALLOWED = 1130
 """No account may log in from this address. With `skip-name-resolve` the loopback address gets this error, too."""
 _LONGEST = 512
 _CAPABILITIES = 0x200 | 0x8000 | 0x80000
@@ -31,7 +31,7 @@ class MysqlCheck(DatabaseProbe):
         greeting = await reader.readexactly(5)
         if greeting[4] == _REFUSAL:
             (code,) = struct.unpack("<H", await reader.readexactly(2))
-            if code not in (_TOO_MANY, _STRANGER):
+            if code not in (_TOO_MANY, _HOST_NOT_ALLOWED):
                 said = await reader.read(200)
                 raise CheckFailed(f"MySQL says: {said.decode(errors='replace')}")
         elif b"MariaDB" in await reader.read(_LONGEST):

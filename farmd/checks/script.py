@@ -35,7 +35,7 @@ class ScriptCheck(ModuleProbe):
             raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
         command, name = self._group.command(self._argv), self._path.name
         argv = systemd.unconfined(command, f"farmd check {name}", self._path.parent, self._environment)
-        return await _judge(name, argv, self._environment, self._group)
+        return await _evaluate(name, argv, self._environment, self._group)
 
 
 class CommandCheck(ModuleProbe):
@@ -47,10 +47,10 @@ class CommandCheck(ModuleProbe):
     async def poll(self) -> str:
         """The command's last line."""
         argv, environment = shell.launcher(self._command, self._user, self._group, self._environment)
-        return await _judge(self._name, argv, environment, self._group)
+        return await _evaluate(self._name, argv, environment, self._group)
 
 
-async def _judge(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
+async def _evaluate(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
     with only_if_run_in(group):
         status, output = await run_in(group, argv, environment)
         last = last_line(output)[:200]

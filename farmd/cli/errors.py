@@ -40,7 +40,7 @@ MEANING = {
     ExitCode.UNREACHABLE: "farmd does not answer on the socket",
     ExitCode.TIMED_OUT: "no answer in time; the command may still be carried out",
     ExitCode.REFUSED: "refused, because it is not safe or not possible now: the message says why",
-    ExitCode.CONFIG: "the configuration has a mistake",
+    ExitCode.CONFIG: "the configuration has an error",
     ExitCode.INTERRUPTED: "interrupted (Ctrl-C)",
     ExitCode.READER_GONE: "the program that read the output has ended",
 }

@@ -8,7 +8,7 @@ from farmd.model.storydata import StoryData
 
 def cause_of_refusal(text: str) -> str:
     """For a story, the cause of an event `module.refused` without a code: without the details after a colon."""
-    return text.partition(": ")[2].partition(":")[0].replace("this copy", "its copy")
+    return text.partition(": ")[2].partition(":")[0].replace("this copy", "its replica")
 
 
 def former_owners(cause: str) -> list[str]:

@@ -18,7 +18,7 @@ class EntryPart(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Mistake:
+class ValidationError:
     """One thing wrong, and where: `path` in the file's tree, its key or its value."""
 
     path: Path

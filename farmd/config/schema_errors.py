@@ -10,7 +10,7 @@ from operator import getitem
 from pathlib import Path as FilePath
 from typing import Any, TypeVar
 
-from pydantic import ValidationError
+from pydantic import ValidationError as PydanticError
 from pydantic_core import ErrorDetails
 
 from farmd.base.errors import ConfigError
@@ -19,7 +19,7 @@ from farmd.config import spellings
 from farmd.config.durations import seconds
 from farmd.config.edit import with_spellings
 from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
-from farmd.config.positions import EntryPart, Mistake, Path
+from farmd.config.positions import EntryPart, Path, ValidationError
 from farmd.config.toml_text import MAX_PROBLEMS, config_error, tables
 
 _T = TypeVar("_T", bound=Table)
@@ -51,14 +51,14 @@ _BOUNDS = {
 
 
 def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
-    """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each mistake."""
+    """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each error."""
     return _read(shape, text, path)[0]
 
 
 def plainly(shape: type[Table], text: str) -> str:
     """`text` with each value in its plain spelling: `"tcp"` for `"TCP"`, `80` for `"80"`.
 
-    A text that has only plain spellings, or has a mistake, comes back as it is.
+    A text that has only plain spellings, or has an error, comes back as it is.
     """
     with suppress(ConfigError):
         if respelt := _read(shape, text, FilePath())[1]:
@@ -73,11 +73,11 @@ def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, ob
     while True:
         try:
             return shape.model_validate(data), {at: _value_at(data, at) for at in tried}
-        except ValidationError as error:
+        except PydanticError as error:
             details = error.errors(include_url=False)
         meant = {tuple(one["loc"]): value for one in details if (value := _meant(one)) is not None}
         if not (fresh := meant.keys() - tried):  # Each value gets one try, so this ends.
-            raise config_error(_shape_mistakes(details[:MAX_PROBLEMS], data, shape), text, path)
+            raise config_error(_shape_errors(details[:MAX_PROBLEMS], data, shape), text, path)
         for at in fresh:
             _value_at(data, at[:-1])[at[-1]] = meant[at]
         tried |= fresh
@@ -107,7 +107,7 @@ def _meant(detail: ErrorDetails) -> object:
     return None
 
 
-def _shape_mistakes(details: list[ErrorDetails], data: dict[str, Any], shape: type[Table]) -> list[Mistake]:
+def _shape_errors(details: list[ErrorDetails], data: dict[str, Any], shape: type[Table]) -> list[ValidationError]:
     """The errors that came of `data`. A key that is missing because it is misspelt is one, not two."""
     unknown = [tuple(detail["loc"]) for detail in details if detail["type"] == "extra_forbidden"]
     misspelt = {(*at[:-1], closest(str(at[-1])[:60], _keys_beside(at, shape))) for at in unknown}
@@ -119,7 +119,7 @@ def _shape_mistakes(details: list[ErrorDetails], data: dict[str, Any], shape: ty
     return found
 
 
-def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> Mistake:
+def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> ValidationError:
     """pydantic's error in our words."""
     path: Path = tuple(detail["loc"])
     key, context = path[-1], detail.get("ctx", {})
@@ -129,34 +129,38 @@ def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table
         return _unknown_key(path, where, shape)
     if detail["type"] == "missing":
         if len(path) == 1 and key not in tables_of(shape):
-            return Mistake((), f"there is no {key}", f"Add {key} = ... above the first table.")
+            return ValidationError((), f"there is no {key}", f"Add {key} = ... above the first table.")
         if len(path) == 1:
             header = f"[{key}]" if key == "farm" else f"[[{key}]]"
-            return Mistake((), f"there is no {header} table", f"Add {header} with {_required(str(key), shape)}.")
-        return Mistake(path, f"{where} has no {key}", f"Add {key} = ... to it.", EntryPart.KEY)
+            return ValidationError(
+                (), f"there is no {header} table", f"Add {header} with {_required(str(key), shape)}."
+            )
+        return ValidationError(path, f"{where} has no {key}", f"Add {key} = ... to it.", EntryPart.KEY)
     if detail["type"] == "farm":
         place = f" in {where}" if len(path) > 1 else ""
-        return Mistake(path, f'"{named}"{place} {context["what"]}', str(context["next_step"]))
+        return ValidationError(path, f'"{named}"{place} {context["what"]}', str(context["next_step"]))
     subject = f'"{named}" in {where}' if len(path) > 1 and where != named else f'"{named}"'
     if expected := _EXPECTED.get(detail["type"]):
         if named in tables_of(shape) and len(path) <= 2:
             return _not_a_table(path, named, detail["input"])
         step = _HOW.get(detail["type"], f"Write {expected}.")
-        return Mistake(path, f"{subject} is {shown(detail['input'])}, not {expected}", step)
+        return ValidationError(path, f"{subject} is {shown(detail['input'])}, not {expected}", step)
     given = detail["input"]
     value = f"has {len(given)} entries" if isinstance(given, list) else f"is {shown(given)}"
     for bound, words in _BOUNDS.items():
         if bound in context:
-            return Mistake(path, f"{subject} {value}", words.format(f"{context[bound]:g}"))
-    return Mistake(path, f"{subject} {value}", f"{detail['msg']}.")
+            return ValidationError(path, f"{subject} {value}", words.format(f"{context[bound]:g}"))
+    return ValidationError(path, f"{subject} {value}", f"{detail['msg']}.")
 
 
-def _not_a_table(path: Path, table: str, value: object) -> Mistake:
+def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
     if table in ("farm", "node", "metrics", "health", "notify"):
-        return Mistake(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
+        return ValidationError(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
     if isinstance(value, dict):
-        return Mistake(path, f'"{table}" is a single table', f"Write [[{table}]] on a line, once for each.")
-    return Mistake(path, f'"{table}" is {shown(value)}, not tables', f"Write [[{table}]] on a line, once for each.")
+        return ValidationError(path, f'"{table}" is a single table', f"Write [[{table}]] on a line, once for each.")
+    return ValidationError(
+        path, f'"{table}" is {shown(value)}, not tables', f"Write [[{table}]] on a line, once for each."
+    )
 
 
 def _required(table: str, shape: type[Table]) -> str:
@@ -167,14 +171,14 @@ def _keys_beside(path: Path, shape: type[Table]) -> tuple[str, ...]:
     return known_keys(None if len(path) == 1 else str(path[0]), shape)
 
 
-def _unknown_key(path: Path, where: str, shape: type[Table]) -> Mistake:
+def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
     key = str(path[-1])[:60]
     known = _keys_beside(path, shape)
     if len(path) == 1:
         choices = f"The tables are {', '.join(known)}." if shape is FarmFile else f"It can be {', '.join(known)}."
-        return Mistake(path, f'unknown table or key "{key}"', suggestion(key, known, choices), EntryPart.KEY)
+        return ValidationError(path, f'unknown table or key "{key}"', suggestion(key, known, choices), EntryPart.KEY)
     choices = f"It can have {', '.join(known)}."
-    return Mistake(path, f'unknown key "{key}" in {where}', suggestion(key, known, choices), EntryPart.KEY)
+    return ValidationError(path, f'unknown key "{key}" in {where}', suggestion(key, known, choices), EntryPart.KEY)
 
 
 def _label(path: Path, data: dict[str, Any]) -> str:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.config.mirror import exclusions
-from farmd.config.positions import Mistake
+from farmd.config.positions import ValidationError
 
 SYNC_PORT = 4809
 """TCP port on which the nodes' sync agents call each other."""
@@ -35,9 +35,9 @@ class SharedPath:
     """The two nodes of its module, in mode `mirror`. Empty: all nodes."""
 
 
-def shared_mistakes(
+def shared_errors(
     shared: Sequence[SharedPath], folder: Path | None, taken: Sequence[tuple[Path, str]] = ()
-) -> Iterator[Mistake]:
+) -> Iterator[ValidationError]:
     """What is wrong with one file's tables. `folder` is where relative paths start; None: there may be none.
 
     `taken` are directories that no shared path may overlap, each with what it is.
@@ -46,12 +46,14 @@ def shared_mistakes(
     for i, one in enumerate(shared):
         for j, pattern in enumerate(one.exclude):
             if (fault := exclusions.fault(pattern)) is not None:
-                yield Mistake(("shared", i, "exclude", j), fault, 'Write one such as "*.tmp" or "/cache".')
+                yield ValidationError(("shared", i, "exclude", j), fault, 'Write one such as "*.tmp" or "/cache".')
         place, at = (folder or Path()) / one.path, ("shared", i, "path")
         if not place.is_absolute() or ".." in place.parts or len(place.parts) < 2 or _is_system(place):
-            yield Mistake(at, f'"{one.path[:60]}" cannot be shared', 'Write a directory such as "/var/www/shop".')
+            yield ValidationError(
+                at, f'"{one.path[:60]}" cannot be shared', 'Write a directory such as "/var/www/shop".'
+            )
         elif other := next((pair for pair in known if overlap(place, pair[0])), None):
-            yield Mistake(at, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
+            yield ValidationError(at, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
         else:
             known.append((place, "which is shared already"))
 

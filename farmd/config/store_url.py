@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How files name a store of registers (`farmd.registers`): the third vote of two servers, a mirror's arbiter."""
+"""How files name a store of registers (`farmd.registers`): the tiebreaker of two servers, a mirror's arbiter."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import ConfigError, Problem
-from farmd.config.positions import EntryPart, Mistake, Path, Place
+from farmd.config.positions import EntryPart, Path, Place, ValidationError
 from farmd.config.text_file import decode, naming_characters, read_bytes
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ MAX_WORD = 256
 MAX_WORDS = 50_000
 """Keys, values and brackets. A farm.toml with 64 members and 1000 rules has about 15,000."""
 MAX_PROBLEMS = 100
-"""So many mistakes of one file are reported. Each costs a search for its place, and for what was meant."""
+"""So many errors of one file are reported. Each costs a search for its place, and for what was meant."""
 _TOKEN = re.compile(
     r"""
     (?P<comment>\#[^\n]*)
@@ -49,7 +49,7 @@ def read_text(path: FilePath, missing: str = "Write one, or name another file.")
 
 
 def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
-    """`text` as TOML. Raises ConfigError with the place of the first mistake."""
+    """`text` as TOML. Raises ConfigError with the place of the first error."""
     _check_limits(text, path)
     try:
         return tomllib.loads(text)
@@ -57,8 +57,8 @@ def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
         raise ConfigError((naming_characters(_syntax_problem(str(error), text, path), text),)) from None
 
 
-def config_error(found: Iterable[Mistake], text: str, path: FilePath) -> ConfigError:
-    """The mistakes of a file with their places, by line."""
+def config_error(found: Iterable[ValidationError], text: str, path: FilePath) -> ConfigError:
+    """The errors of a file with their places, by line."""
     try:
         tables(text)
     except ConfigError:  # The file was edited meanwhile: better no place than no report.
@@ -66,12 +66,14 @@ def config_error(found: Iterable[Mistake], text: str, path: FilePath) -> ConfigE
     else:
         offsets = _offsets(text)
     problems = []
-    for mistake in islice(found, MAX_PROBLEMS):
+    for validation_error in islice(found, MAX_PROBLEMS):
         # A key that is missing is reported at the table that should have it.
-        above = ((mistake.path[:depth], EntryPart.VALUE) for depth in range(len(mistake.path), -1, -1))
-        known = [offsets[one] for one in ((mistake.path, mistake.part), *above) if one in offsets]
+        above = (
+            (validation_error.path[:depth], EntryPart.VALUE) for depth in range(len(validation_error.path), -1, -1)
+        )
+        known = [offsets[one] for one in ((validation_error.path, validation_error.part), *above) if one in offsets]
         place = Place.at(text, known[0]) if known else Place(0, 0)
-        problem = Problem(str(path), place.line, place.column, mistake.cause, mistake.next_step)
+        problem = Problem(str(path), place.line, place.column, validation_error.cause, validation_error.next_step)
         problems.append(naming_characters(problem, text))
     return ConfigError(tuple(sorted(problems, key=lambda problem: (problem.line, problem.column))))
 

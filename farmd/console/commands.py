@@ -13,8 +13,8 @@ from farmd.compat.sentences import remedy_of
 from farmd.console.seen import Seen, share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
-from farmd.console.views.copies import CopyPair, pair, pairs
 from farmd.console.views.overview import node_href
+from farmd.console.views.replicas import ReplicaPair, pair, pairs
 from farmd.findings.catalogue.console import (
     COMPARISON_NOT_IN_SYNC,
     NO_COMMAND_OF_BARE_MIRROR,
@@ -121,7 +121,7 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
             raise NO_PAGE_OF_NODE.error(name=given.get("node", ""))
         return _ABOUT_NODES[what](seen, member, given)
     if what == "third-vote":
-        return _third_vote(seen, given)
+        return _tiebreaker(seen, given)
     if what in _ON_ONE:
         if "mirrors" in given:
             return _mirror(seen, what, given["mirrors"], given.get("node", ""))
@@ -170,7 +170,7 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
     detail = say("command.drain_detail", connections=count("connection", member["connections"] or 0))
     then_off = say("command.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
     if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
-        then_off = say("command.drain_only_copy", modules=", ".join(only_here))
+        then_off = say("command.drain_only_replica", modules=", ".join(only_here))
     return CommandQuestion(
         say("command.drain_title", node=name),
         f"{detail} {then_off}",
@@ -184,16 +184,16 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
 
 
 def _moves(seen: Seen, node: str) -> Iterator[str]:
-    """What a drain means for the two copies of each mirror on `node`."""
-    for copies in pairs(seen):
-        other = next((one for one in copies.reports if one != node), "")
-        if copies.in_sync and other and node in copies.reports:
-            if copies.primary == node and not takes_over(seen.module(copies.name, other)):
-                yield say("command.drain_stays", module=copies.name)
+    """What a drain means for the two replicas of each mirror on `node`."""
+    for replicas in pairs(seen):
+        other = next((one for one in replicas.reports if one != node), "")
+        if replicas.in_sync and other and node in replicas.reports:
+            if replicas.primary == node and not takes_over(seen.module(replicas.name, other)):
+                yield say("command.drain_stays", module=replicas.name)
                 continue
-            if copies.primary == node:
-                yield say("command.drain_moves", module=copies.name, node=other)
-            yield say("command.drain_alone", module=copies.name, node=node)
+            if replicas.primary == node:
+                yield say("command.drain_moves", module=replicas.name, node=other)
+            yield say("command.drain_alone", module=replicas.name, node=node)
 
 
 def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
@@ -250,7 +250,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     if alone := is_gone and seen.votes[0] < seen.votes[2]:
         also.append(say("removal.alone", node=name))
     voters = sum(one["voter"] for one in others)
-    also.append(say("removal.voters", n=voters) if voters != 2 or seen.third_vote else say("removal.two_left"))
+    also.append(say("removal.voters", n=voters) if voters != 2 or seen.tiebreaker else say("removal.two_left"))
     connections = count("connection", member["connections"] or 0)
     detail = say("removal.detail_gone") if is_gone else say("removal.detail", connections=connections)
     place = quote(name, safe="")
@@ -270,8 +270,8 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     )
 
 
-def _third_vote(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
-    place = given.get("store", seen.third_vote["store"] if seen.third_vote else "").strip()
+def _tiebreaker(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
+    place = given.get("store", seen.tiebreaker["store"] if seen.tiebreaker else "").strip()
     call = Call("POST", "/v1/configuration", {"third_vote": place})
     title, detail = say("command.third_title"), say("command.third_detail", node=seen.asked)
     asks = CommandField("store", say("command.third_label"), place)
@@ -328,13 +328,13 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
 
 
 def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
-    """Whether the two copies of a mirror are equal; `mend` makes them so."""
-    copies = pair(seen, name)
-    if copies is None or not copies.in_sync:
+    """Whether the two replicas of a mirror are equal; `mend` makes them so."""
+    replicas = pair(seen, name)
+    if replicas is None or not replicas.in_sync:
         raise COMPARISON_NOT_IN_SYNC.error(mirror=name)
-    path = f"{seen.api(copies.primary)}/mirrors/{quote(name, safe='')}/verify"
-    title = say(f"compare.{what}_title", module=name, node=copies.primary, other=copies.second)
-    detail = say(f"compare.{what}_detail", node=copies.primary, other=copies.second)
+    path = f"{seen.api(replicas.primary)}/mirrors/{quote(name, safe='')}/verify"
+    title = say(f"compare.{what}_title", module=name, node=replicas.primary, other=replicas.second)
+    detail = say(f"compare.{what}_detail", node=replicas.primary, other=replicas.second)
     back = f"/{'mirrors' if 'mirrors' in given else 'modules'}/{quote(name, safe='')}"
     return CommandQuestion(
         title, detail, say(f"compare.{what}"), back, (Call("POST", path, {"repair": what == "mend"}),)
@@ -347,12 +347,12 @@ def planned(title: str, calls: Sequence[Call], at: str) -> Call:
     return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": requests})
 
 
-def loss_of(error: FarmError, copies: CopyPair | None) -> tuple[str, FarmError]:
+def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmError]:
     """Which loss would have to be accepted (empty: none helps), and the refusal without farmctl's words for that."""
-    if not error.accept or copies is None:
+    if not error.accept or replicas is None:
         return "", error
     step = remedy_of(error) + say("command.accept_below")
-    return error.accept, reworded(error, subject=copies.name, next_step=step)
+    return error.accept, reworded(error, subject=replicas.name, next_step=step)
 
 
 def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:

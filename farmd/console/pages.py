@@ -23,8 +23,8 @@ from farmd.console.views import story as storypage
 from farmd.console.views.board import ServiceKind, Statement, services
 from farmd.console.views.charts import numbers
 from farmd.console.views.comparison import comparison
-from farmd.console.views.copies import pair
-from farmd.console.views.editor import mistakes
+from farmd.console.views.editor import validation_errors
+from farmd.console.views.replicas import pair
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
 from farmd.findings.catalogue.console import (
@@ -78,7 +78,7 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
     values = {
         "board": overview.board(seen),
         "votes": overview.votes(seen),
-        "may_choose_third_vote": overview.may_choose_third_vote(seen),
+        "may_choose_tiebreaker": overview.may_choose_tiebreaker(seen),
         "planned": overview.planned(seen),
         "latest": eventlist.latest(seen, _LATEST),
         "problems": overview.other_problems(seen),
@@ -114,7 +114,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     if one is None:
         raise NO_PAGE_OF_SERVICE.error(name=name)
     answers = servicepage.answers(seen, one)
-    copies = pair(seen, name)
+    replicas = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
     rows, checks = servicepage.rows(seen, one, visit.role), servicepage.checks(seen, one)
     nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, one)
@@ -123,12 +123,12 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
         "service": one,
         "rows": rows,
         **await _chart(visit, seen, wanted, say("chart.share"), nodes, stories, name),
-        "pair": None if copies is None else servicepage.halves(seen, one, copies),
-        "data": [] if copies is None else servicepage.data_facts(seen, one, copies),
+        "pair": None if replicas is None else servicepage.halves(seen, one, replicas),
+        "data": [] if replicas is None else servicepage.data_facts(seen, one, replicas),
         "rules": rules,
-        "in_sync": copies is not None and copies.in_sync,
+        "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),
-        "compared": None if copies is None else comparison(copies),
+        "compared": None if replicas is None else comparison(replicas),
         "takeovers": servicepage.takeovers(seen, one),
         "rehearsals": servicepage.rehearsals(seen, one),
         "checks": checks,
@@ -274,7 +274,7 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
         "failure": failure,
         "data_on": data_on,
     }
-    values["mistakes"] = mistakes(failure, plan["text"], name) if failure else []
+    values["validation_errors"] = validation_errors(failure, plan["text"], name) if failure else []
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 
@@ -306,7 +306,7 @@ async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "prices": [],
         "theirs": [],
         "looked_at": await _revision(visit, wanted.query.get("revision", "")),
-        "mistakes": [],
+        "validation_errors": [],
         "said": "",
     }
     return Page("configuration.html", say("config.title"), await poller.poll(visit), "configuration", values)

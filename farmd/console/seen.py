@@ -109,20 +109,20 @@ class Seen:
 
     @property
     def votes(self) -> tuple[int, int, int]:
-        """Votes that are there, all, and how many a server needs to serve; with the store of the third vote.
+        """Votes that are there, all, and how many a server needs to serve; with the tiebreaker.
 
         The store's vote is there only if each server that answers reaches it: any of them may need it.
         """
         voters = [member for member in self.status["members"] if member["voter"]]
         present = sum(member["state"] not in SILENT for member in voters)
-        store = self.third_vote
+        store = self.tiebreaker
         whole = len(voters) + (store is not None)
         needed = 1 if self.status["profile"] == "available" else whole // 2 + 1
         is_reached = all(one["answers"] for said in self.everybody() for one in said.get("third_vote", ()))
         return present + (store is not None and is_reached), whole, needed
 
     @property
-    def third_vote(self) -> ThirdVoteData | None:
+    def tiebreaker(self) -> ThirdVoteData | None:
         """The store that decides between two servers, if there is one."""
         return next(iter(self.status.get("third_vote", ())), None)
 

@@ -34,8 +34,8 @@ from farmd.console.signin import SignIn
 from farmd.console.texts import count, ended, moment, say
 from farmd.console.views import add, overview
 from farmd.console.views.add_vip import with_ports
-from farmd.console.views.copies import pair
-from farmd.console.views.editor import mistakes
+from farmd.console.views.editor import validation_errors
+from farmd.console.views.replicas import pair
 from farmd.console.visit import (
     HEADERS,
     RULES,
@@ -356,7 +356,13 @@ class Console:
             now = page.values["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
             return self._html(
-                page, visit, 409, **shown, failure=error, theirs=theirs, mistakes=mistakes(error, text, module)
+                page,
+                visit,
+                409,
+                **shown,
+                failure=error,
+                theirs=theirs,
+                validation_errors=validation_errors(error, text, module),
             )
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:

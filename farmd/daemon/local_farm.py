@@ -27,7 +27,7 @@ from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.lockout import Lockout
 from farmd.daemon.membership.pause_history import PauseHistory
 from farmd.daemon.membership.saved_weights import SavedWeights
-from farmd.daemon.membership.third_vote import StoreChange, ThirdVoteController
+from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
 from farmd.daemon.mirrors.register_monitor import RegisterMonitor
 from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
@@ -124,10 +124,10 @@ class LocalFarm:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
         daemon.add(ConnectionHistory(config, engine.report))
         daemon.add(PauseHistory(config, engine.take_pauses))
-        self._votes: ThirdVoteController | None = None
-        if configs.current.engine_config.settings.third_vote and config.me.role is Role.NODE:
+        self._votes: TiebreakerController | None = None
+        if configs.current.engine_config.settings.tiebreaker and config.me.role is Role.NODE:
             change = StoreChange(configs, engine.report)
-            self._votes = ThirdVoteController(config, engine, lockout, change, self._modules.belong_elsewhere)
+            self._votes = TiebreakerController(config, engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
         departure = self._departure(nodes, gateway)
         daemon.add(SavedWeights(config, engine, configs.store, lambda: departure.is_wanted))

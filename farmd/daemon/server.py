@@ -100,7 +100,7 @@ class Daemon:
             check_node_table(reader.load(self._config_path), self.left)
         view, warned, faults = None, "", []
         if self.farm is not None:
-            with suppress(FarmError):  # `reload` reports a mistake in the files.
+            with suppress(FarmError):  # `reload` reports an error in the files.
                 edited = await asyncio.to_thread(reader.load, self._config_path)
                 faults = await asyncio.to_thread(self.farm.reloader.edit_faults, edited)
                 view = await self.view()

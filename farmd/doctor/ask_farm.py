@@ -105,7 +105,7 @@ def mirrors(socket: Path) -> list[MirrorData]:
     return [each for each in found if each["wanted"] or each["name"] not in modules or "cover_trouble" in each]
 
 
-def mirror_mistake(state_dir: Path, name: str) -> ConfigError | None:
+def mirror_error(state_dir: Path, name: str) -> ConfigError | None:
     """What is wrong in a mirror's mirror.toml. None also if this user may not read the file."""
     folder = state_dir / "mirrors" / name
     try:

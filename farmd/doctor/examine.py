@@ -50,26 +50,26 @@ PINS = Path("/sys/fs/bpf/farmd")
 def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     """Every finding about this node. Changes nothing; takes a few seconds, most of it waiting for answers."""
     if config.delivery is Delivery.EXTERNAL and config.me.role is Role.NODE:
-        yield from _guarded("host", lambda: host.judge_external(ask_host.ask(config.pin_dir)))
+        yield from _guarded("host", lambda: host.diagnose_external(ask_host.ask(config.pin_dir)))
         yield from _behind_balancer(config)
     elif config.me.role is Role.NODE:
-        yield from _guarded("host", lambda: host.judge(ask_host.ask(config.pin_dir), config.pin_dir))
+        yield from _guarded("host", lambda: host.diagnose(ask_host.ask(config.pin_dir), config.pin_dir))
         yield from _data_path(config)
     else:
-        yield from _guarded("host", lambda: host.judge_without_filter(ask_host.ask(config.pin_dir)))
+        yield from _guarded("host", lambda: host.diagnose_without_filter(ask_host.ask(config.pin_dir)))
     if config.health is not None:
         yield behind_balancer.health(ask_health.ask(config.health), ask_farm.running(config))
     yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
     yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
     yield from _guarded("firewall", lambda: [farm.firewall(control.examine(needs.of_config(config)))])
     yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
-    yield from timing.judge(timing.ask(config))
+    yield from timing.diagnose(timing.ask(config))
     yield from _guarded("gateway", lambda: _gateway(config))
 
 
 def bare() -> Iterator[Diagnosis]:
     """Findings about a server that is in no farm yet."""
-    yield from _guarded("host", lambda: host.judge(ask_host.ask(PINS), PINS))
+    yield from _guarded("host", lambda: host.diagnose(ask_host.ask(PINS), PINS))
 
 
 def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Diagnosis]:
@@ -79,9 +79,11 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
             yield farm.mirror(each)
             if folders := each.get("outside"):
                 yield found("mirror", LINK_LEAVES_MIRROR(mirror=each["name"], folders=folders))
-            if each["role"] != "stopped" and (mistake := ask_farm.mirror_mistake(server.state_dir, each["name"])):
+            if each["role"] != "stopped" and (
+                validation_error := ask_farm.mirror_error(server.state_dir, each["name"])
+            ):
                 # The mirror runs on, so nobody would notice before the next boot.
-                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=each["name"], **parts_of(mistake)))
+                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=each["name"], **parts_of(validation_error)))
     except FarmError as error:
         names = ask_farm.mirror_names(server.state_dir)
         if is_in_farm or names:
@@ -124,7 +126,7 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
 
 
 def _flooding(config: FarmConfig, link_: InterfaceFacts, seconds: float) -> Iterator[Diagnosis]:
-    return flood.judge(config, link_.name, flood_wire.run(config, link_, seconds))
+    return flood.diagnose(config, link_.name, flood_wire.run(config, link_, seconds))
 
 
 def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
@@ -139,7 +141,7 @@ def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
         if facts is not None:
             attached = attached or facts.ours is not None
             ipv4 = any(vip.version == 4 for vip in config.vips)
-            yield from link.judge(facts, config.attach_mode, config.virtual_mac, ipv4, config.delivery)
+            yield from link.diagnose(facts, config.attach_mode, config.virtual_mac, ipv4, config.delivery)
             if any(vip.version == 6 for vip in config.vips):
                 yield link.link_local(facts)
     yield from _guarded("vip-place", lambda: _vips(config, links, attached))

@@ -21,9 +21,9 @@ from farmd.findings.catalogue.doctor import (
     KEY_FILE_READABLE,
     KEY_FILE_UNUSABLE,
     MEMBER_ADDRESS_MISSING,
-    MIRROR_COVER_FAILED,
+    MIRROR_GUARD_MOUNT_FAILED,
     MIRROR_NOT_SERVING,
-    MIRROR_ONE_COPY,
+    MIRROR_ONE_REPLICA,
     PEER_NOT_SERVING,
     PEER_UNCHECKED,
     PEER_UNHEARD,
@@ -150,11 +150,11 @@ def mirror(status: MirrorData) -> Diagnosis:
     """Whether applications can use a mirror, and whether a failover would lose nothing."""
     name = status["name"]
     if cause := status.get("cover_trouble"):
-        return found("mirror", MIRROR_COVER_FAILED(mirror=name, trouble=cause, why=status["why"]))
+        return found("mirror", MIRROR_GUARD_MOUNT_FAILED(mirror=name, trouble=cause, why=status["why"]))
     if status["role"] == "stopped" and not status["wanted"]:
         return found("mirror", MIRROR_STOPPED(mirror=name))
     if not status["serving"]:
         return found("mirror", MIRROR_NOT_SERVING(mirror=name, why=status["why"]))
     if not status["in_sync"]:
-        return found("mirror", MIRROR_ONE_COPY(mirror=name, why=status["why"]))
+        return found("mirror", MIRROR_ONE_REPLICA(mirror=name, why=status["why"]))
     return ok("mirror", f"mirror {name} is {status['role']}, in sync")

@@ -98,15 +98,15 @@ class FloodTally:
         return Hail(kind, self.me, self.heard[FrameTarget.BROADCAST], self.heard[FrameTarget.VIRTUAL])
 
 
-def judge(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[Diagnosis]:
+def diagnose(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[Diagnosis]:
     """One finding for each other node."""
     fix = _MULTICAST_FIX if config.delivery is Delivery.MULTICAST else _FIX
     for member in config.nodes:
         if member.id != config.me.id:
-            yield _judge_peer(interface, member.name, member.id, tally, fix)
+            yield _diagnose_peer(interface, member.name, member.id, tally, fix)
 
 
-def _judge_peer(interface: str, name: str, number: int, tally: FloodTally, fix: str) -> Diagnosis:
+def _diagnose_peer(interface: str, name: str, number: int, tally: FloodTally, fix: str) -> Diagnosis:
     def among(who: dict[FrameTarget, int], kind: FrameTarget) -> bool:
         return bool(who[kind] >> number & 1)
 

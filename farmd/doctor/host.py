@@ -34,7 +34,7 @@ _CLOCK_STOPS = ("xen", "hyperv_clocksource_tsc_page", "hyperv_clocksource_msr")
 _CLOCK_SLOW = ("acpi_pm", "hpet", "jiffies", "refined-jiffies")
 
 
-def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
+def diagnose(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     """Every finding about the host."""
     yield kernel(facts)
     yield jit(facts)
@@ -42,16 +42,16 @@ def judge(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     yield capabilities(facts)
     yield program(facts)
     yield bpffs(facts, pin_dir)
-    yield from judge_without_filter(facts)
+    yield from diagnose_without_filter(facts)
 
 
-def judge_external(facts: HostFacts) -> Iterator[Diagnosis]:
+def diagnose_external(facts: HostFacts) -> Iterator[Diagnosis]:
     """The findings that concern a node whose clients a load balancer or a router brings."""
     yield lone_fence(facts)
-    yield from judge_without_filter(facts)
+    yield from diagnose_without_filter(facts)
 
 
-def judge_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
+def diagnose_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
     """The findings that concern a witness, which only votes."""
     yield clock(facts)
     yield realtime(facts)

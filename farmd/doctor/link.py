@@ -54,7 +54,7 @@ _SETTING_WHY = {
 }
 
 
-def judge(
+def diagnose(
     facts: LinkFacts, wanted: AttachMode, virtual_mac: bytes, ipv4: bool, delivery: Delivery = Delivery.FLOOD
 ) -> Iterator[Diagnosis]:
     """Every finding about one interface; `ipv4`: the farm has an IPv4 VIP."""

@@ -34,7 +34,7 @@ def ask(config: ClusterConfig) -> dict[str, TimingData | None]:
         return dict(zip(names, pool.map(record, names), strict=True))
 
 
-def judge(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
+def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
     """Nothing without a record. Late heartbeats are no warning: a cable that was pulled for a test makes them, too."""
     known = {name: one for name, one in records.items() if one is not None}
     if not known:

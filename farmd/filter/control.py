@@ -78,7 +78,7 @@ class Filter:
         self.generations = Generations(*(loaded.maps[f"farm_{name}"] for name in ("active", "tables", "guard")))
         self._cpus = int(lib.libbpf_num_possible_cpus())
         self.fresh_maps = fresh_maps
-        """Planes, lease and counters were reset with this start: a running engine has to open the new maps."""
+        """Bitmaps, lease and counters were reset with this start: a running engine has to open the new maps."""
         self.attachments: tuple[Attachment, ...] = ()
         self._programs = links.FilterPrograms(loaded.programs["farm_filter"], loaded.programs[_TC_FILTER])
         self._has_waited = False
@@ -97,7 +97,7 @@ class Filter:
 
         `in_force`: by which configuration an engine serves now, if one does: only the engine may change that.
 
-        Whatever an earlier run pinned in `config.pin_dir` is used again: maps keep planes, lease and counters, and
+        Whatever an earlier run pinned in `config.pin_dir` is used again: maps keep bitmaps, lease and counters, and
         links get the new program without a gap. If the maps have a different layout now, and an engine serves, its
         filter goes on until the next engine puts this one in place (`farmd.filter.waiting`).
 

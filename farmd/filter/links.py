@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Attaching the filter to interfaces: which mode, which link, and what may be in the way.
 
-A change of mode leaves no gap: the new attachment comes before the old one goes. A frame that meets both is judged
+A change of mode leaves no gap: the new attachment comes before the old one goes. A frame that meets both is classified
 twice by the same maps.
 """
 

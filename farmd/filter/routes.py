@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What delivery `directed` needs in the filter beside the planes: which node takes a bucket, and at which address."""
+"""What delivery `directed` needs in the filter beside the bitmaps: which node takes a bucket, and at which address."""
 
 from __future__ import annotations
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
-from farmd.model.buckets import PLANE_BYTES, plane_bytes
+from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
 
-_ROOM = int(lib.FARM_GROUPS) * PLANE_BYTES
+_ROOM = int(lib.FARM_GROUPS) * BITMAP_BYTES
 
 
 class KernelSyns:
@@ -28,13 +28,13 @@ class KernelSyns:
         """The number of the oldest SYN that came at `since_ns` (CLOCK_BOOTTIME) or later."""
         return int(lib.farm_first_syn(self._syns, max(0, since_ns)))
 
-    def replay(self, planes: tuple[int, ...], at: int, most: int) -> tuple[int, int]:
+    def replay(self, bitmaps: tuple[int, ...], at: int, most: int) -> tuple[int, int]:
         """Replay up to `most` SYNs for these buckets, from number `at` on.
 
-        Returns how many the stack took, and the number to go on from; 0: none is left. The filter's lease and planes
+        Returns how many the stack took, and the number to go on from; 0: none is left. The filter's lease and bitmaps
         decide once more for each. A SYN takes 20 to 40 us: the call answers it before it returns.
         """
-        wanted = b"".join(map(plane_bytes, planes)).ljust(_ROOM, b"\0")
+        wanted = b"".join(map(bitmap_bytes, bitmaps)).ljust(_ROOM, b"\0")
         answered = ffi.new("uint32_t *")
         following = lib.farm_replay_syns(self._fds, self._syns, wanted, at, most, answered)
         return int(answered[0]), int(following)

@@ -2,7 +2,7 @@
 """A new filter that waits to replace a filter whose maps have a different layout.
 
 The new filter needs maps of its own, in which no bucket is open yet. So the daemon pins it beside the old filter, which
-goes on. The next engine writes planes and lease into the new filter, and then puts it in place.
+goes on. The next engine writes bitmaps and lease into the new filter, and then puts it in place.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ def is_displaced(pin_dir: Path) -> bool:
 
 
 def number_of(pins: Path) -> int:
-    """The kernel's number of the planes map in `pins`. Raises FileNotFoundError or KernelError."""
-    with Map.get(pins / "planes") as planes:
-        return planes.number()
+    """The kernel's number of the bitmaps map in `pins`. Raises FileNotFoundError or KernelError."""
+    with Map.get(pins / "planes") as bitmaps:
+        return bitmaps.number()
 
 
 def put_in_place(pin_dir: Path, number: int) -> None:

@@ -46,7 +46,7 @@ _DISKS = ("bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "xfs",
 """Other file systems are shared, or do not outlast a reboot."""
 _ASK_S = 30.0
 _RENEW_S = 30.0
-"""So often `watch` marks new mounts, and heeds again the files that it has judged."""
+"""So often `watch` marks new mounts, and heeds again the files that it has classified."""
 _SETTLE_S = 0.5
 """A file is named only after this time. By then most temporary files are gone, or have their final name."""
 _MOST_CPU, _BURST_S = 0.05, 1.0

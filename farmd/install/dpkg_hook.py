@@ -22,7 +22,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.client import Client
 from farmd.config.mirror import reader
 from farmd.host import command, dpkg, systemd
-from farmd.mirror.datapath import covers, package_update
+from farmd.mirror.datapath import guard_mounts, package_update
 from farmd.model.events import ModuleEventType
 from farmd.modules import memory
 
@@ -53,7 +53,7 @@ class UpdatedMirror:
                 await asyncio.to_thread(self._switch_over)
         if self._is_standby():
             for each in self._config.directories:
-                await self._give_scratch(Path(each.path), covers.copy_path(self._folder, each))
+                await self._give_scratch(Path(each.path), guard_mounts.replica_path(self._folder, each))
 
     async def after(self, dpkg_pid: int) -> None:
         """dpkg ends a run."""
@@ -71,7 +71,7 @@ class UpdatedMirror:
         return await dpkg.packages_of(self._services, map(str, self._config.paths))
 
     def _is_standby(self) -> bool:
-        return all(map(covers.is_covered, self._config.paths))
+        return all(map(guard_mounts.is_guarded, self._config.paths))
 
     def _switch_over(self) -> None:
         """Move the module away if its standby can take it. Otherwise the package stops and starts it here."""
@@ -100,9 +100,9 @@ class UpdatedMirror:
         """Settings are copied, so that dpkg finds its configuration files. Data would not fit."""
         if package_update.is_scratch(path):
             return
-        notice = (path / covers.NOTICE).read_text()
+        notice = (path / guard_mounts.NOTICE).read_text()
         package_update.mount_scratch(self._folder, path)
-        (path / covers.NOTICE).write_text(notice)
+        (path / guard_mounts.NOTICE).write_text(notice)
         with suppress(OSError):  # Without an agent the replica cannot be read.
             if path.is_relative_to("/etc"):
                 await command.run(["cp", "--archive", "--no-target-directory", str(replica), str(path)], "")

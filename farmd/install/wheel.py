@@ -48,7 +48,7 @@ _PURGERS = {Kind.DEB: "apt-get purge farmd", Kind.RPM: "dnf remove farmd && rm -
 def ensure(note: Callable[[str], None]) -> None:
     """For `init` and `join`: install, unless a package has. A developer's clone installs only when it is asked to."""
     is_clone = _FARMD.with_name("pyproject.toml").exists()
-    if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_the_copy():
+    if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_the_replica():
         note(install())
 
 
@@ -57,7 +57,7 @@ def install() -> str:
     _check_may_change("Install another version with `farmctl upgrade FILE`")
     if not _has_systemd():
         raise NO_SYSTEMD.error()
-    if _is_the_copy():
+    if _is_the_replica():
         raise IS_INSTALLED_COPY.error(home=layout.HOME)
     interpreter = _interpreter()
     _check_system_libraries()
@@ -108,7 +108,7 @@ def _has_systemd() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def _is_the_copy() -> bool:
+def _is_the_replica() -> bool:
     return _FARMD.resolve().is_relative_to(layout.HOME)
 
 

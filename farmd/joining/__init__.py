@@ -9,6 +9,6 @@ The new server sends the token's secret only after the authority's certificate h
 becomes a member only if all running members reach it and the network brings it clients' frames. It writes farm.toml
 last, so an interrupted join leaves it in no cluster, and a new token brings it in under its old number.
 
-A password for the cluster would let whoever hears it join for ever, and discovery by broadcast would let strangers find
-it.
+A password for the cluster would let whoever hears it join for ever, and discovery by broadcast would let
+unauthenticated clients find it.
 """

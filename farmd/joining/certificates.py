@@ -30,7 +30,7 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
     """A new authority: its certificate and its key. `former` is the authority that it replaces.
 
     The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
-    successor from a stranger.
+    successor from an impostor.
 
     A successor has two certificates, with one name and one key. The first lists the succession, where release 80bd2e1d
     looks for it. Go cannot parse an OID with so large a number, so that certificate has the older label "X509
@@ -46,8 +46,8 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
     if former is not None:
         signature = _private(former[1]).sign(_public(key), ec.ECDSA(hashes.SHA256()))
         before = _succession(x509.load_pem_x509_certificate(former[0].encode()))
-        heirs = [*before, (_public(key), signature)][-_REMEMBERED:]
-        text = json.dumps([[base64.b64encode(part).decode() for part in heir] for heir in heirs])
+        successors = [*before, (_public(key), signature)][-_REMEMBERED:]
+        text = json.dumps([[base64.b64encode(part).decode() for part in successor] for successor in successors])
         succession = x509.UnrecognizedExtension(x509.ObjectIdentifier(_SUCCESSION), text.encode())
         made = _text(certificate(name, None, key, key, succession)).replace(" CERTIFICATE", " X509 CERTIFICATE") + made
     return made, _pem(key)
@@ -79,11 +79,11 @@ def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
 
     theirs, ours = (x509.load_pem_x509_certificate(pem.encode()) for pem in (theirs_pem, ours_pem))
     known: object = ours.public_key()
-    for heir, signature in _succession(theirs):
+    for successor, signature in _succession(theirs):
         assert isinstance(known, ec.EllipticCurvePublicKey)
         with suppress(InvalidSignature):
-            known.verify(signature, heir, ec.ECDSA(hashes.SHA256()))
-            known = load_der_public_key(heir)
+            known.verify(signature, successor, ec.ECDSA(hashes.SHA256()))
+            known = load_der_public_key(successor)
     return known != ours.public_key() and known == theirs.public_key()
 
 
@@ -97,7 +97,10 @@ def _succession(authority: Certificate) -> list[tuple[bytes, bytes]]:
         return []  # The first authority of its cluster.
     assert isinstance(found, x509.UnrecognizedExtension)
     try:
-        return [(base64.b64decode(heir), base64.b64decode(signature)) for heir, signature in json.loads(found.value)]
+        return [
+            (base64.b64decode(successor), base64.b64decode(signature))
+            for successor, signature in json.loads(found.value)
+        ]
     except TypeError as error:
         raise ValueError("the succession is not a list of pairs") from error
 

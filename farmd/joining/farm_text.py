@@ -39,7 +39,7 @@ def first(
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
     served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one) for one in ports)
     return f"""\
-# Written by `farmctl init`. Yours to change: `farmctl diff` names mistakes, `farmctl apply` puts it in force.
+# Written by `farmctl init`. Yours to change: `farmctl diff` names errors, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
 
 [farm]
@@ -125,8 +125,8 @@ def with_address(text: str, name: str, address: str) -> str:
     return edit(text, Set((*_member_path(text, name), "addresses"), [address]))
 
 
-def with_third_vote(text: str, place: str) -> str:
-    """Return `text` with the store `place` as the third vote of two servers; "": without one."""
+def with_tiebreaker(text: str, place: str) -> str:
+    """Return `text` with the store `place` as the tiebreaker of two servers; "": without one."""
     path = ("farm", "third_vote")
     return _with_profile(edit(text, Set(path, place) if place else Remove(path)))
 
@@ -154,7 +154,7 @@ def with_timing(text: str, timing: str) -> str:
 def _with_profile(text: str) -> str:
     """Return `text` with the profile that fits its members, if it names one.
 
-    Two servers have no majority without each other. With a gateway and no third vote they get "available": a server
+    Two servers have no majority without each other. With a gateway and no tiebreaker they get "available": a server
     that reaches the gateway goes on alone. Every other cluster gets "exclusive".
     """
     farm = values_of(text).get("farm", {})

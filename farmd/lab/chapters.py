@@ -292,9 +292,9 @@ def _losses(tally: Tally) -> str:
 
 def _lease_left_ms(story: DemoRun, node: str) -> float:
     """What is left of a node's lease, read from the kernel's pinned map: the node itself is not asked."""
-    from farmd.filter.planes import KernelPlanes
+    from farmd.filter.bitmaps import KernelBitmaps
 
-    with closing(KernelPlanes(story.lab.plan.pins / node)) as kernel:
+    with closing(KernelBitmaps(story.lab.plan.pins / node)) as kernel:
         return kernel.lease_left_ns() / 1e6
 
 

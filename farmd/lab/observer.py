@@ -120,7 +120,7 @@ class Observer:
         self._lost += sum(lost_frames(capture) for capture in self._sockets)
         announced = [said for at, said in self.announcements if since_ns <= at and (until_ns is None or at < until_ns)]
         announced = [said for said in announced if said.announced_mac not in self._other_macs]
-        return judge(
+        return classify(
             self.plan, self.asked(since_ns, until_ns), announced, self._from_virtual_mac, self._lost, moves=self._moves
         )
 
@@ -156,7 +156,7 @@ class Observer:
             self.announcements.append((at_ns, said))
 
 
-def judge(
+def classify(
     plan: LabPlan,
     asked: Iterable[Asked],
     announced: Iterable[Announcement],

@@ -87,12 +87,12 @@ _SPECS = (
     _gauge("farm_member_held_connections", ("member",), "Those of them whose bucket has moved away."),
     # This server's mirrors.
     _gauge("farm_mirror_serving", ("mirror",), "1 while applications can use a mirror on either node."),
-    _gauge("farm_mirror_in_sync", ("mirror",), "1 while both copies of a mirror are equal."),
+    _gauge("farm_mirror_in_sync", ("mirror",), "1 while both replicas of a mirror are equal."),
     # This node's modules.
     _gauge("farm_module_serving", ("module",), "1 while this node has clients of a module."),
     _gauge("farm_module_standby", ("module",), "1 while this node is the standby of a module."),
     _gauge("farm_module_restarts", ("module",), "Restarts because of failures that still count."),
-    _gauge("farm_trial_passed", ("module",), "1 if a module last started on a clone of its copy here."),
+    _gauge("farm_trial_passed", ("module",), "1 if a module last started on a clone of its replica here."),
     _gauge("farm_check_up", ("module", "resource"), "1 while a check says that everything is fine."),
     # This node's shared paths.
     _gauge("farm_sync_version", ("path",), "The version of a shared path on this node; 0: none yet."),

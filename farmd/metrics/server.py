@@ -31,7 +31,7 @@ class _Scrape(Collector):
     def __init__(self, registry: CollectorRegistry) -> None:
         self._metrics = list(registry.collect())
         self.encoded: dict[str, bytes] = {}
-        """By media type. Strangers may ask a hundred times a second, on the daemon's own loop."""
+        """By media type. Unauthenticated clients may ask a hundred times a second, on the daemon's own loop."""
 
     def collect(self) -> Iterable[Metric]:
         return self._metrics

@@ -3,5 +3,5 @@
 
 Start in `node`: the agent, a mirror's process on a node. `protocol` decides, without I/O, which node may be primary.
 `connection` connects the two nodes. `datapath` is the mounted directory. `activitylog` remembers where the peer's
-copy may differ, and `resync` makes both copies equal again.
+replica may differ, and `resync` makes both replicas equal again.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
-from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
+from farmd.model.explanation import BitmapsData, Explanation, ProofData  # noqa: F401
 from farmd.model.storydata import StoryData
 from farmd.model.sync import SyncData
 
@@ -182,7 +182,7 @@ class DecisionData(TypedDict):
 
 
 class TrialData(TypedDict):
-    """How the last start on a clone of a secondary's copy went. `at` is its end; empty if there was none yet."""
+    """How the last start on a clone of a secondary's replica went. `at` is its end; empty if there was none yet."""
 
     at: str
     good: bool
@@ -233,7 +233,7 @@ class ModuleData(TypedDict):
 class ModuleFitnessData(TypedDict):
     """kind ModuleFitness: what the answering node lacks to start a mirror module, such as `mariadb is masked`."""
 
-    blocked: NotRequired[str]  # The address of the other copy, if a firewall drops new connections to it; else "".
+    blocked: NotRequired[str]  # The address of the other replica, if a firewall drops new connections to it; else "".
     missing: str
 
 
@@ -254,7 +254,7 @@ class MirrorData(TypedDict):
     why: str
     wanted: bool  # Whether farmd keeps it running.
     serving: bool  # Whether applications can use it, here or on the other node, as far as this one knows.
-    cover_trouble: NotRequired[str]  # Only if it does not run: a sentence that names directories without a cover.
+    cover_trouble: NotRequired[str]  # Only if it does not run: a sentence that names directories without a guard mount.
     outside: NotRequired[list[str]]  # Only on a primary without a module: unreplicated folders that links lead to.
 
 
@@ -465,7 +465,7 @@ class FarmStatus(TypedDict):
 
 
 class CounterData(TypedDict):
-    """Packets judged for one reason under one rule (None = no rule) since the filter's maps were made."""
+    """Packets classified for one reason under one rule (None = no rule) since the filter's maps were made."""
 
     rule: str | None
     reason: str

@@ -2,7 +2,7 @@
 """The arbiter: a register that names the valid generation of the mirror's data, changed by compare-and-swap.
 
 All safety rests on one rule. A node becomes primary, or goes on without its peer, only after it has changed the
-register from the generation of its copy to a new generation. If both nodes try, only one succeeds. The
+register from the generation of its replica to a new generation. If both nodes try, only one succeeds. The
 exceptions are a forced claim (`Claim.forced`), and a primary that finds the register lost (`claims.rewrite_register`).
 
 The farm's voters, a witness (a third machine) or a store keep one register for both nodes. The *operator's arbiter* is
@@ -99,12 +99,12 @@ def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, reques
 
 
 def own_register_after(register: Register, generation: Generation, node: NodeId) -> Register:
-    """Return this node's own register after its copy has got `generation`. BLANK: the copy was given up.
+    """Return this node's own register after its replica has got `generation`. BLANK: the replica was given up.
 
     A node has a register of its own only with the operator's arbiter.
     `generation` replaces a generation of a lower epoch, and also another generation of the same epoch. The epochs are
     the same after these steps: 1. this node's claim was granted, but the node crashed before it began the claimed
-    generation; 2. the peer was promoted instead, and has brought this copy up to date.
+    generation; 2. the peer was promoted instead, and has brought this replica up to date.
     """
     if generation == BLANK != register.generation:
         return Register(moves=register.moves + 1)

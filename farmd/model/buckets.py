@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who owns which bucket: exact shares by weight, and as few moves as those shares allow.
 
-An owner map is `bytes` of length `BUCKETS`: byte b is the `NodeId` that owns bucket b, or `NOBODY`. A plane is an `int`
-used as a bit set: bit b stands for bucket b. Both are cheap to copy, compare and send, and a plane's little-endian
-bytes are the kernel's 64-bit words.
+An owner map is `bytes` of length `BUCKETS`: byte b is the `NodeId` that owns bucket b, or `NOBODY`. A bitmap is an
+`int` used as a bit set: bit b stands for bucket b. Both are cheap to copy, compare and send, and a bitmap's
+little-endian bytes are the kernel's 64-bit words.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ BUCKETS = 4096
 NOBODY = 255
 NO_OWNERS = bytes([NOBODY]) * BUCKETS
 ALL_BUCKETS = (1 << BUCKETS) - 1
-PLANE_BYTES = BUCKETS // 8
+BITMAP_BYTES = BUCKETS // 8
 _DIGITS = tuple(bytes(48 + (owner == node) for owner in range(256)) for node in range(MAX_NODES))
 """For each node a translation of an owner map into binary digits: 1 where it is the owner."""
 
@@ -91,22 +91,22 @@ def positions(owners: bytes, owner: int) -> list[int]:
     return list(compress(range(len(owners)), owners.translate(marks)))
 
 
-PlaneOf = Callable[[bytes, NodeId], int]
-"""The type of `plane_of`. The engine uses a faster one, written in C."""
+BitmapOf = Callable[[bytes, NodeId], int]
+"""The type of `bitmap_of`. The engine uses a faster one, written in C."""
 
 
-def plane_of(owners: bytes, node: NodeId) -> int:
-    """The plane of the buckets that `node` owns."""
+def bitmap_of(owners: bytes, node: NodeId) -> int:
+    """The bitmap of the buckets that `node` owns."""
     digits = owners.translate(_DIGITS[node])
     return int(digits[::-1], 2)
 
 
-def plane_from_bits(bits: Iterable[bool]) -> int:
-    """The plane whose bit b is the b-th truth value of `bits`."""
+def bitmap_from_bits(bits: Iterable[bool]) -> int:
+    """The bitmap whose bit b is the b-th truth value of `bits`."""
     digits = "".join("1" if bit else "0" for bit in bits)
     return int(digits[::-1] or "0", 2)
 
 
-def plane_bytes(plane: int) -> bytes:
-    """`plane` as the kernel's 512 bytes (64-bit words of a little-endian machine)."""
-    return plane.to_bytes(PLANE_BYTES, "little")
+def bitmap_bytes(bitmap: int) -> bytes:
+    """`bitmap` as the kernel's 512 bytes (64-bit words of a little-endian machine)."""
+    return bitmap.to_bytes(BITMAP_BYTES, "little")

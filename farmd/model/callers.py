@@ -44,4 +44,4 @@ class Caller:
         return self if self.name != self.account else Caller(f"{self.name}{_ON}{node}", self.role)
 
 
-STRANGER = Caller("somebody", AccessRole.NOBODY)
+ANONYMOUS = Caller("somebody", AccessRole.NOBODY)

@@ -75,10 +75,10 @@ class MirrorEventType(StrEnum):
     STOPPED = "mirror.stopped"
     SIGNALLED = "mirror.signalled"
     MOUNTED_AGAIN = "mirror.mounted-again"
-    """Somebody unmounted a primary's directory, or made a cover writable. Programs could not reach the copy."""
-    UNCOVERED = "mirror.uncovered"
-    """The *cover* that hides the copy from programs was missing (`farmd.mirror.datapath.covers`). A primary steps
-    down."""
+    """Somebody unmounted a primary's directory, or made a guard mount writable. Programs could not reach the
+    replica."""
+    UNGUARDED = "mirror.uncovered"
+    """The guard mount that hides the replica from programs was missing. A primary steps down."""
     DISK_FAILED = "mirror.disk-failed"
     DISK_HANGS = "mirror.disk-hangs"
     DISK_ANSWERS = "mirror.disk-answers"

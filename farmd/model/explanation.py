@@ -6,8 +6,8 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 
-class PlanesData(TypedDict):
-    """In which planes of the answering node the bucket is."""
+class BitmapsData(TypedDict):
+    """In which bitmaps of the answering node the bucket is."""
 
     own: bool
     held: bool
@@ -44,5 +44,5 @@ class Explanation(TypedDict):
     group: str
     owner: str | None
     why: str
-    planes: PlanesData
+    planes: BitmapsData
     proof: ProofData | None

@@ -6,7 +6,7 @@ from __future__ import annotations
 GONE_MS = 500
 """Until a majority is certain that the server is gone: one lease. This is the default's."""
 MOVED_MS = 150
-"""From then until the copy may be written."""
+"""From then until the replica may be written."""
 
 
 def in_words(start_s: float, lease_ms: int) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Generations: names for states of the mirror's data, by which two nodes see whose copy is newer.
+"""Generations: names for states of the mirror's data, by which two nodes see whose replica is newer.
 
 Every promotion begins a new generation, and so does every primary that goes on without its peer. A new generation has a
 higher epoch than the generation before it. Its tag is random: if an administrator promotes both nodes by mistake, both
@@ -34,7 +34,7 @@ class Generation:
 
 
 BLANK = Generation(0, 0)
-"""The generation of a *blank* copy, which is new or was given up. Its files, if any, do not count."""
+"""The generation of a *blank* replica, which is new or was given up. Its files, if any, do not count."""
 
 
 class Cause(StrEnum):
@@ -46,16 +46,16 @@ class Cause(StrEnum):
     ALONE = "alone"
     """A node that was already primary was granted a new claim, for example to go on without its peer."""
     FORCED = "forced"
-    """A forced claim began the generation: the administrator overruled the register, or promoted a half-synced copy.
+    """A forced claim began the generation: the administrator overruled the register, or promoted a half-synced replica.
 
-    Also used in this case: 1. a primary's peer has no copy, so the primary claims by force; 2. it gives up its role;
+    Also used in this case: 1. a primary's peer has no replica, so the primary claims by force; 2. it gives up its role;
     3. the arbiter's grant arrives.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """One generation of a node's copy: who began it, when and why."""
+    """One generation of a node's replica: who began it, when and why."""
 
     generation: Generation
     node: NodeId
@@ -70,23 +70,23 @@ History = tuple[HistoryEntry, ...]
 
 
 class Relation(StrEnum):
-    """How this node's copy relates to the peer's."""
+    """How this node's replica relates to the peer's."""
 
     EQUAL = "equal"
-    """Both copies have the same generation. `handshake.compare` also says so if neither copy is consistent."""
+    """Both replicas have the same generation. `handshake.compare` also says so if neither replica is consistent."""
     AHEAD = "ahead"
-    """This node's copy is a later state of the peer's copy. `handshake.compare` also says so if only the peer's copy is
-    not consistent. That copy may still have newer writes: see `MirrorState.newer_peer`."""
+    """This node's replica is a later state of the peer's replica. `handshake.compare` also says so if only the peer's
+    replica is not consistent. That replica may still have newer writes: see `MirrorState.newer_peer`."""
     BEHIND = "behind"
-    """The peer's copy is a later state of this node's copy. `handshake.compare` also says so if only this node's copy
-    is not consistent, even if it has the newer generation."""
+    """The peer's replica is a later state of this node's replica. `handshake.compare` also says so if only this node's
+    replica is not consistent, even if it has the newer generation."""
     DIVERGED = "diverged"
-    """Split brain: each copy has a generation that the other does not know, or a node has begun one after its whole
+    """Split brain: each replica has a generation that the other does not know, or a node has begun one after its whole
     server was restored to an earlier state (rule 10 in `core`)."""
 
 
 def relation(mine: Generation, my_history: History, theirs: Generation, their_history: History) -> Relation:
-    """Compare two copies by their generations and histories."""
+    """Compare two replicas by their generations and histories."""
     if mine == theirs:
         return Relation.EQUAL
     if theirs == BLANK or knows(my_history, theirs):
@@ -97,9 +97,9 @@ def relation(mine: Generation, my_history: History, theirs: Generation, their_hi
 
 
 def newer(mine: Generation | None, theirs: Generation | None) -> str:
-    """Which copy has the higher epoch: `this`, `peer` or `neither`.
+    """Which replica has the higher epoch: `this`, `peer` or `neither`.
 
-    Pass None for a copy that is not consistent. The copies must not have diverged.
+    Pass None for a replica that is not consistent. The replicas must not have diverged.
     """
     here, there = (0 if one is None else one.epoch for one in (mine, theirs))
     return "neither" if here == there else "this" if here > there else "peer"

@@ -16,7 +16,7 @@ class ReadyOptions:
     ports: tuple[str, ...] = ()
     """Such as `80/tcp`."""
     other: str = ""
-    """Mode `mirror`: the node with the other copy."""
+    """Mode `mirror`: the node with the other replica."""
     directories: tuple[str, ...] = ()
     """Mode `mirror`: what both nodes should have."""
     image: str = ""

@@ -21,14 +21,14 @@ _FULL = bytes(255 * (digit == ord("1")) for digit in range(256))
 
 
 def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
-    """The layers of one group; `claims` are the planes of buckets of which each node may have connections.
+    """The layers of one group; `claims` are the bitmaps of buckets of which each node may have connections.
 
     Whole-map operations on integers instead of a loop over buckets: a takeover waits for this.
     """
     layers: list[int] = []
     nobody = int.from_bytes(NO_OWNERS, "little")
-    for node, plane in sorted(claims.items()):
-        waiting = _spread(plane) & ~_marks(owners, node)
+    for node, bitmap in sorted(claims.items()):
+        waiting = _spread(bitmap) & ~_marks(owners, node)
         mine = int.from_bytes(bytes([node]) * BUCKETS, "little")
         for rank, layer in enumerate(layers):
             place = waiting & _marks(_bytes(layer), NOBODY)
@@ -67,9 +67,9 @@ def announcer(before: View, after: View) -> NodeId | None:
     return min(candidates, key=lambda node: (node < first, node))
 
 
-def _spread(plane: int) -> int:
-    """A byte 255 for each bucket of the plane, 0 for the others, as one number."""
-    return int.from_bytes(f"{plane:0{BUCKETS}b}".encode().translate(_FULL), "big")
+def _spread(bitmap: int) -> int:
+    """A byte 255 for each bucket of the bitmap, 0 for the others, as one number."""
+    return int.from_bytes(f"{bitmap:0{BUCKETS}b}".encode().translate(_FULL), "big")
 
 
 def _marks(owners: bytes, node: int) -> int:

@@ -83,7 +83,7 @@ class ServicePorts:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Rules that share one bucket map and one set of weights. `index` is its slot in the kernel's plane map."""
+    """Rules that share one bucket map and one set of weights. `index` is its slot in the kernel's bitmap map."""
 
     index: int
     name: str

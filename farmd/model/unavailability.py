@@ -7,7 +7,7 @@ from enum import IntEnum
 
 
 class Unavailability(IntEnum):
-    """What hinders a node from serving a group. Above RECOVERING another node should take its clients over at once."""
+    """What keeps a node from serving a group. Above RECOVERING another node should take its clients over at once."""
 
     NONE = 0
     RECOVERING = 1

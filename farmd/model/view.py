@@ -8,7 +8,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import NamedTuple, NewType
 
-from farmd.model.buckets import NOBODY, PlaneOf, assign, plane_of
+from farmd.model.buckets import NOBODY, BitmapOf, assign, bitmap_of
 from farmd.model.nodes import MAX_NODES, BootId, NodeId
 
 ConfigId = NewType("ConfigId", int)
@@ -50,7 +50,8 @@ class VoterSet:
     **Why a farm stays one.** Say a lease was granted under a set R. A majority of each of its lists has adopted a view
     with R, and has R on disk, until a set that covers R replaces it. A proposer that gathers a quorum for another set
     Q that shares a list with R meets one of these voters, which refuses unless Q covers R. So Q has R's last list too,
-    or was made from an heir of R. Either way R's heirs and Q share a list, and two majorities of one list meet.
+    or was made from a successor of R. Either way R's successors and Q share a list, and two majorities of one list
+    meet.
     """
 
     since: Ballot
@@ -156,8 +157,8 @@ class View:
     `weights` and `owners` have one entry a group, in the order of the configuration in force. A weights entry is
     `bytes` of length `MAX_NODES`: byte n is the weight of node n, kept also for nodes that are away, so that they come
     back as they were. An owners entry is an owner map (see `farmd.model.buckets`). `drained` nodes stay members and own
-    nothing, unless all others are away, hindered or have no weight.
-    `hindered` nodes own nothing in that group: its application does not work there. () if nobody is.
+    nothing, unless all others are away, unavailable or have no weight.
+    `unavailable` nodes own nothing in that group: its application does not work there. () if nobody is.
     """
 
     ballot: Ballot
@@ -172,7 +173,7 @@ class View:
     """Members that do not have that configuration: they own nothing and keep their connections."""
     lease_ns: int = 0
     """How long a lease lasts: holders and voters must count alike, whatever farm.toml each of them has."""
-    hindered: tuple[frozenset[NodeId], ...] = ()
+    unavailable: tuple[frozenset[NodeId], ...] = ()
     departures: Departures = NO_DEPARTURES
 
     @property
@@ -186,19 +187,19 @@ class View:
         return self.drained - self.departures.drained
 
     def weight(self, group: int, node: NodeId) -> int:
-        """The weight that counts for `node` now: 0 while it is away, hindered, or drained and not needed."""
+        """The weight that counts for `node` now: 0 while it is away, unavailable, or drained and not needed."""
         table = self.weights[group]
-        hindered = self.hindered[group] if self.hindered else frozenset()
-        away = node not in self.members or node in _idle(self.members, self.drained, table, hindered | self.lacking)
+        unavailable = self.unavailable[group] if self.unavailable else frozenset()
+        away = node not in self.members or node in _idle(self.members, self.drained, table, unavailable | self.lacking)
         return 0 if away else table[node]
 
-    def share(self, group: int, node: NodeId, plane_of: PlaneOf = plane_of) -> int:
-        """The plane of buckets that `node` owns in `group`."""
-        return plane_of(self.owners[group], node)
+    def share(self, group: int, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> int:
+        """The bitmap of buckets that `node` owns in `group`."""
+        return bitmap_of(self.owners[group], node)
 
-    def shares(self, node: NodeId, plane_of: PlaneOf = plane_of) -> tuple[int, ...]:
+    def shares(self, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> tuple[int, ...]:
         """`share` for every group."""
-        return tuple(plane_of(owners, node) for owners in self.owners)
+        return tuple(bitmap_of(owners, node) for owners in self.owners)
 
     def owner(self, group: int, bucket: int) -> NodeId | None:
         """The node that owns `bucket` in `group`, if any."""
@@ -212,16 +213,16 @@ def weights_table(weights: Mapping[NodeId, int]) -> bytes:
 
 
 def _idle(
-    members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, hindered: frozenset[NodeId]
+    members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, unavailable: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """The nodes that should own nothing in a group. Drained nodes serve if all others are away or hindered.
+    """The nodes that should own nothing in a group. Drained nodes serve if all others are away or unavailable.
 
     If only one node has a weight, a drain takes no clients away: the application itself must move to another node.
     """
     owners = {NodeId(node) for node, weight in enumerate(table) if weight}
     others = owners - drained
-    is_last = len(owners) == 1 or (others and others & members <= hindered)
-    return hindered if is_last else hindered | drained
+    is_last = len(owners) == 1 or (others and others & members <= unavailable)
+    return unavailable if is_last else unavailable | drained
 
 
 def successor(
@@ -230,17 +231,17 @@ def successor(
     members: frozenset[NodeId],
     *,
     drained: frozenset[NodeId] | None = None,
-    hindered: tuple[frozenset[NodeId], ...] = (),
+    unavailable: tuple[frozenset[NodeId], ...] = (),
     lacking: frozenset[NodeId] = frozenset(),
 ) -> View:
     """The view that follows `previous` with these members: the same weights, the fewest buckets moved."""
     drained = previous.drained if drained is None else drained
     nobody: frozenset[NodeId] = frozenset()
-    each = zip(previous.weights, hindered or (nobody,) * len(previous.weights), strict=True)
+    each = zip(previous.weights, unavailable or (nobody,) * len(previous.weights), strict=True)
     idle = tuple(_idle(members, drained, table, nodes | lacking) for table, nodes in each)
     owners = tuple(
         assign(old, {node: 0 if node in idle_nodes else table[node] for node in members})
         for old, table, idle_nodes in zip(previous.owners, previous.weights, idle, strict=True)
     )
     changed = replace(previous, ballot=ballot, members=members, drained=drained, owners=owners)
-    return replace(changed, lacking=lacking, hindered=hindered)
+    return replace(changed, lacking=lacking, unavailable=unavailable)

@@ -171,18 +171,18 @@ def checkpoint_script(services: Sequence[str]) -> str:
     return _script(services, lambda entry: entry.checkpoint)
 
 
-def mistakes_script(services: Sequence[str]) -> str:
+def validation_script(services: Sequence[str]) -> str:
     """The command that prints why one of these units would not start again; "" if no entry has one."""
     return _script(services, lambda entry: entry.mistakes)
 
 
 def changed_options(settings: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """The arguments for `mistakes_script`: each plain `-c name=value` that a person has put into a database's start.
+    """The arguments for `validation_script`: each plain `-c name=value` that a person has put into a database's start.
 
     A ready module's own options are left out, because its command picks them by the application's version.
     """
     plain = re.compile(r"""\s-c\s+("?)([\w.]+=[\w.,:/*+-]+)\1(?=[\s;]|'?$)""")
-    unit = next((one for one in settings if mistakes_script([one])), "")
+    unit = next((one for one in settings if validation_script([one])), "")
     ours = {one for entry in entries() for _, one in plain.findall(entry.settings.get("ExecStart", ""))}
     return [f"-c{one}" for _, one in plain.findall(settings.get(unit, {}).get("ExecStart", "")) if one not in ours]
 
@@ -382,7 +382,7 @@ def _places(paths: Sequence[str], unit: str) -> list[str]:
 def _folders(pattern: str) -> list[str]:
     """The directories that fit a pattern, even one whose dead mirror is still mounted in farmd's own namespace.
 
-    That happens over a cover of release 80bd2e1d: see `farmd.mirror.datapath.covers`.
+    That happens over a guard mount of release 80bd2e1d: see `farmd.mirror.datapath.guard_mounts`.
     """
 
     def is_folder(path: str) -> bool:

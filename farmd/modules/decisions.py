@@ -65,7 +65,7 @@ def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
 
 def decide(rules: tuple[FailoverRule, ...], resources: Resources, texts: dict[str, str]) -> Due:
     """What is due. `texts` says in words what each resource's check saw last."""
-    verdicts = judge(rules, resources)
+    verdicts = evaluate(rules, resources)
     waits = [one for one in verdicts if one.rule.action is ModuleAction.WAIT]
     others = [one for one in verdicts if one.rule.action is not ModuleAction.WAIT]
     strongest = max(others, key=lambda one: one.rule.action.strength, default=None)
@@ -90,7 +90,7 @@ def is_about_answers(due: Due, checks: Sequence[ModuleCheck]) -> bool:
     return due.action in (ModuleAction.RESTART, ModuleAction.STOPSTART, ModuleAction.SWAP) and causes <= asked
 
 
-def judge(rules: tuple[FailoverRule, ...], resources: Resources) -> list[RuleVerdict]:
+def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[RuleVerdict]:
     """Every rule whose condition is true for these resources, in the order of `rules`."""
     found = []
     for rule in rules:

@@ -24,7 +24,7 @@ from farmd.modules.machine import RUNNING, ModuleMachine
 MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
 FIRST = "first"
-"""A person has chosen this server's files as the first copy of a new mirror. The file is there until it has begun."""
+"""A person has chosen this server's files as the initial data of a new mirror. The file is there until it has begun."""
 WRITTEN = "written.json"
 """The files that the application has written outside its mirror."""
 

@@ -99,7 +99,7 @@ class ModuleSupervisor:
             outside,
             f"{group}-checks",
             untried,
-            self._judge,
+            self._evaluate,
             calls,
             lambda s: self.placement.was_held(s),
         )
@@ -265,14 +265,14 @@ class ModuleSupervisor:
         """Pause or resume the checks. Paused checks still decide where clients go, but stop no running application."""
         self._file.write(replace(self._file.now, paused=paused))
         if self.has_begun:
-            self._judge()
+            self._evaluate()
             self._end_rest()
 
     def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
         """Take the states of the resources on other nodes that failover rules ask about."""
         if resources != self._far:
             self._far = resources
-            self._judge()
+            self._evaluate()
 
     def after_update(self, *, is_stopped: bool) -> None:
         """The package manager has ended. Checks begin anew, as after a start: what they saw meanwhile is no failure."""
@@ -466,7 +466,7 @@ class ModuleSupervisor:
         """What failover rules ask for, with what the checks saw last."""
         return decide(self._rules, {**self.checks.for_rules(), **self._far}, self.checks.seen())
 
-    def _judge(self) -> None:
+    def _evaluate(self) -> None:
         """A check has news."""
         if self.machine.state in RUNNING and (self.is_paused or self.placement.is_updated()):
             self._settle_share()

@@ -5,10 +5,10 @@ This machine only puts three outside decisions in order. The *register* decides 
 promotion is refused on a node that lacks anything that was acknowledged. The *view* and its lease decide who has the
 module's clients. A *person* decides about loss.
 
-`poll` takes what is so now: the copy, the view, the application. It answers with one command to the mirror at most, and
-whether the application may run. It is called after each change and each second. It decides by what it sees, not by what
-happened before, so safety rests on no memory. A restart of farmd forgets timers, a commanded swap, and that a handover
-was tried.
+`poll` takes what is so now: the replica, the view, the application. It answers with one command to the mirror at most,
+and whether the application may run. It is called after each change and each second. It decides by what it sees, not by
+what happened before, so safety rests on no memory. A restart of farmd forgets timers, a commanded swap, and that a
+handover was tried.
 """
 
 from __future__ import annotations
@@ -23,18 +23,19 @@ from farmd.modules.machine import ModuleState, Readiness, WaitReason
 BOOT_PATIENCE_S = 3.0
 """After a start the other node, which may have newer data, gets this long to appear."""
 IDLE_PATIENCE_S = 0.3
-"""Both copies are connected and neither is primary: the last primary starts again after this long."""
+"""Both replicas are connected and neither is primary: the last primary starts again after this long."""
 OTHER_PATIENCE_S = 5.0
 """As `IDLE_PATIENCE_S`, for the node that was not the last primary."""
 SILENT_PATIENCE_S = 10.0
-"""The wait before a promotion if the other node is in the view with a silent copy, or if the module is stopped here."""
+"""The wait before a promotion if the other node is in the view with a silent replica, or if the module is stopped
+here."""
 FENCED_S = 1.5
 """A primary that has been out of the view, or has not wanted the module, for this long is asked to hand over."""
 UNFENCED_S = 1.0
 """Behind a balancer, clients' requests still reach a primary without a lease. After so long its application ends:
 sooner than the other node can have clients, and later than a view needs to start."""
 RETURN_S = 10.0
-"""For this long both copies have to be in sync before the module goes back to its default primary."""
+"""For this long both replicas have to be in sync before the module goes back to its default primary."""
 RETRY_S = 2.0
 """The wait before a command that the mirror has refused is given again."""
 
@@ -61,15 +62,15 @@ PAIR_TRANSITIONS: Transitions = {
     (PairState.TAKING, PairState.WAIT): "promotion refused",
     (PairState.TAKING, PairState.ALONE): "promoted",
     (PairState.SECOND, PairState.ALONE): "the other node has handed over",
-    (PairState.WAIT, PairState.ALONE): "the copy is primary already",
-    (ANY, PairState.PRIM): "the copy is primary, and both copies are in sync",
-    (PairState.PRIM, PairState.ALONE): "the other copy is lost",
-    (ANY, PairState.FENCED): "the copy is primary, and there is no lease",
+    (PairState.WAIT, PairState.ALONE): "the replica is primary already",
+    (ANY, PairState.PRIM): "the replica is primary, and both replicas are in sync",
+    (PairState.PRIM, PairState.ALONE): "the other replica is lost",
+    (ANY, PairState.FENCED): "the replica is primary, and there is no lease",
     (PairState.FENCED, PairState.ALONE): "lease is back",
-    (ANY, PairState.HANDING): "the copy is primary, and the module is swapped or stopped",
-    (PairState.HANDING, PairState.ALONE): "the other copy is lost",
+    (ANY, PairState.HANDING): "the replica is primary, and the module is swapped or stopped",
+    (PairState.HANDING, PairState.ALONE): "the other replica is lost",
     (PairState.HANDING, PairState.WAIT): "handed over",
-    (ANY, PairState.WAIT): "the copy is not primary any more, or its agent hangs",
+    (ANY, PairState.WAIT): "the replica is not primary any more, or its agent hangs",
 }
 """The transitions that the simulated histories in `tests/sim/joint` take.
 
@@ -77,8 +78,8 @@ The machine decides by what it sees now. If much has changed between two polls, 
 """
 
 
-class CopyRole(StrEnum):
-    """What this node's copy is, as far as this machine needs to know."""
+class ReplicaRole(StrEnum):
+    """What this node's replica is, as far as this machine needs to know."""
 
     PRIMARY = "primary"
     SECONDARY = "secondary"
@@ -86,7 +87,7 @@ class CopyRole(StrEnum):
     TARGET = "target"
     """It follows a primary and lacks something."""
     IDLE = "idle"
-    """The copy is not primary, and follows no primary."""
+    """The replica is not primary, and follows no primary."""
     AWAY = "away"
     """Its process does not run, starts, or changes its role now."""
     SILENT = "silent"
@@ -94,35 +95,35 @@ class CopyRole(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class CopySeen:
+class ReplicaSeen:
     """What the mirror's agent says."""
 
-    role: CopyRole
+    role: ReplicaRole
     in_sync: bool = False
     wait_reason: WaitReason | None = None
-    """Why this copy cannot serve before somebody does something; None if it can."""
+    """Why this replica cannot serve before somebody does something; None if it can."""
     hangs: bool = False
     """The agent is silent, and farmd expects no answer from it any more."""
     connected: bool = False
-    """The other node's copy answers."""
+    """The other node's replica answers."""
     peer_serves: bool = False
-    """The other node's copy answers, and is primary."""
+    """The other node's replica answers, and is primary."""
     served_last: bool = False
-    """This node was the last primary that this copy knows of."""
-    is_full: bool = False  # This copy's disk has no room left.
-    needs_repair: bool = False  # A connection to the primary would not bring this copy up to date.
+    """This node was the last primary that this replica knows of."""
+    is_full: bool = False  # This replica's disk has no room left.
+    needs_repair: bool = False  # A connection to the primary would not bring this replica up to date.
     peer_is_full: bool = False
     peer_cannot_serve: bool = False  # The other node cannot reach the arbiter, or cannot write.
     runs_there: bool = False
-    """This copy is primary, and farmd on the other node has not said that the application has ended there."""
-    is_split: bool = False  # Each copy may have writes that the other lacks: no primary brings this one up to date.
+    """This replica is primary, and farmd on the other node has not said that the application has ended there."""
+    is_split: bool = False  # Each replica may have writes that the other lacks: no primary brings this one up to date.
 
 
 @dataclass(frozen=True, slots=True)
 class PairSeen:
     """All that the machine decides by."""
 
-    copy: CopySeen
+    replica: ReplicaSeen
     in_view: bool
     """This node is in the started view, and its lease runs."""
     peer_in_view: bool
@@ -216,7 +217,7 @@ class TakeoverMachine:
         """The command that the mirror has not answered yet."""
         self._peer_was_there = False
         self._had_everything = False
-        """This copy was in sync when this node last saw a primary on the other node."""
+        """This replica was in sync when this node last saw a primary on the other node."""
         self._nobody_since_s: float | None = None
         """Since when nobody serves, as far as this node sees."""
         self._in_sync_since_s: float | None = None
@@ -245,10 +246,10 @@ class TakeoverMachine:
 
     def poll(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """The commands that follow from what this node sees now."""
-        if seen.copy.role is CopyRole.SILENT:
+        if seen.replica.role is ReplicaRole.SILENT:
             if self.state is PairState.SECOND:
                 self.why = "its mirror does not answer"  # Not ready: the primary may have gone on alone.
-            if not (seen.copy.hangs and seen.runs and seen.peer_in_view):
+            if not (seen.replica.hangs and seen.runs and seen.peer_in_view):
                 return []
             # The other node may serve soon, and the application would go on answering with old data beside it.
             self._wait(WaitReason("its mirror does not answer"))
@@ -257,13 +258,13 @@ class TakeoverMachine:
             return []
         if seen.in_view:
             has_left, self._peer_was_there = self._peer_was_there and not seen.peer_in_view, seen.peer_in_view
-            if has_left and seen.copy.connected:
+            if has_left and seen.replica.connected:
                 # The mirror would wait for seconds until it takes the silence for a loss. Tell the mirror only once:
-                # a copy that answers again is alive, even if its node is not in the view.
+                # a replica that answers again is alive, even if its node is not in the view.
                 return [self._direct(MirrorVerb.PEER_GONE)]
-        elif seen.copy.connected and seen.copy.peer_serves:
+        elif seen.replica.connected and seen.replica.peer_serves:
             self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
-        if seen.copy.role is CopyRole.PRIMARY:
+        if seen.replica.role is ReplicaRole.PRIMARY:
             is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
             news = [
                 ReportPair(ModuleEventType.TAKES_OVER, "takes over", f"{self._peer} was primary, but did not serve it")
@@ -297,13 +298,13 @@ class TakeoverMachine:
 
     def is_for_peer(self, seen: PairSeen) -> bool:
         """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
-        is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.copy.connected)
+        is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.replica.connected)
         # A refusal without a remedy says nothing about the data: the register did not answer, for example.
         may_not = self._refusal.remedy if self._refusal else self._reason_to_wait(seen)
-        return is_alone and seen.copy.role is CopyRole.IDLE and bool(may_not)
+        return is_alone and seen.replica.role is ReplicaRole.IDLE and bool(may_not)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state for people, from that of its application here. PRIM: both copies are in sync."""
+        """The module's state for people, from that of its application here. PRIM: both replicas are in sync."""
         is_primary = self.state in (PairState.ALONE, PairState.FENCED, PairState.HANDING)
         if state is ModuleState.PRIM and is_primary and self._in_sync_since_s is None:
             return ModuleState.ALONE, readiness
@@ -318,22 +319,22 @@ class TakeoverMachine:
     def _as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         self._nobody_since_s = None
         self._note_sync(now_s, seen)
-        if not (seen.drained or seen.copy.is_full or not seen.wanted) or not seen.peer_in_view:
+        if not (seen.drained or seen.replica.is_full or not seen.wanted) or not seen.peer_in_view:
             self._went = False
-        if seen.wanted and seen.copy.peer_cannot_serve:
+        if seen.wanted and seen.replica.peer_cannot_serve:
             self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
                 return [ReportPair(ModuleEventType.HANDS_OVER, f"goes to {self._peer}", why), *self._leave(now_s, seen)]
-        if seen.wanted and not seen.copy.in_sync:
+        if seen.wanted and not seen.replica.in_sync:
             self._handing = False  # The other node was lost meanwhile, so the module stays here.
         if self._handing or not seen.wanted:
             return self._leave(now_s, seen)
         if not seen.in_view:
             return self._without_lease(now_s)
         self._no_lease_since_s = None
-        self.state, self.why = PairState.PRIM if seen.copy.in_sync else PairState.ALONE, ""
+        self.state, self.why = PairState.PRIM if seen.replica.in_sync else PairState.ALONE, ""
         return [AllowApplication(True)]
 
     def _without_lease(self, now_s: float) -> list[PairCommand]:
@@ -350,13 +351,13 @@ class TakeoverMachine:
             return ""
         if seen.drained:
             return "its server is drained"
-        return "its server's disk has no room left" if seen.copy.is_full else ""
+        return "its server's disk has no room left" if seen.replica.is_full else ""
 
     def _note_sync(self, now_s: float, seen: PairSeen) -> None:
         """Give the module back to its default primary when that has been in sync for a while."""
         if not seen.peer_in_view:
             self._gave_back = False  # The default primary had failed.
-        if not seen.copy.in_sync:
+        if not seen.replica.in_sync:
             self._in_sync_since_s = None
         elif self._in_sync_since_s is None:
             self._in_sync_since_s = now_s
@@ -370,24 +371,24 @@ class TakeoverMachine:
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"
         if seen.runs:
             return [AllowApplication(False)]
-        if not seen.copy.in_sync or now_s < self._retry_at_s:
-            return []  # This copy stays primary until the other copy has all data: else that one could not serve.
+        if not seen.replica.in_sync or now_s < self._retry_at_s:
+            return []  # This replica stays primary until the other replica has all data: else that one could not serve.
         is_unwanted_there = not seen.wanted and (self._went or not seen.peer_wanted)  # Swaps would never end.
         return [self._direct(MirrorVerb.DEMOTE if is_unwanted_there else MirrorVerb.SWAP)]
 
     # ---- the node that is not primary ----
 
     def _as_other(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        copy = seen.copy
-        if copy.role is CopyRole.AWAY:
-            self._wait(copy.wait_reason or WaitReason("its mirror does not run"))
+        replica = seen.replica
+        if replica.role is ReplicaRole.AWAY:
+            self._wait(replica.wait_reason or WaitReason("its mirror does not run"))
             return []
-        if copy.role is CopyRole.TARGET or (copy.connected and copy.peer_serves and not copy.is_split):
+        if replica.role is ReplicaRole.TARGET or (replica.connected and replica.peer_serves and not replica.is_split):
             self._nobody_since_s = self._refusal = None
-            self._had_everything = copy.role is CopyRole.SECONDARY
+            self._had_everything = replica.role is ReplicaRole.SECONDARY
             self.state, self.why = PairState.SECOND, "" if seen.in_view else "this node is not in the farm yet"
-            if not copy.in_sync:
-                self.why = f"{self._peer} brings its copy up to date"
+            if not replica.in_sync:
+                self.why = f"{self._peer} brings its replica up to date"
             return self._ask_a_fenced_primary(now_s, seen)
         if self._nobody_since_s is None:
             self._nobody_since_s = now_s
@@ -397,9 +398,9 @@ class TakeoverMachine:
         if now_s - self._nobody_since_s < self._patience_s(seen) or now_s < self._retry_at_s:
             self._wait(self._refusal or WaitReason(f"{self._peer} may serve it, or may have newer data"))
             return []
-        reason = "nobody serves it" if copy.connected else f"the mirror on {self._peer} does not answer"
+        reason = "nobody serves it" if replica.connected else f"the mirror on {self._peer} does not answer"
         reason = reason if seen.peer_in_view else f"{self._peer} is gone"
-        reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this copy has"
+        reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this replica has"
         news: list[PairCommand] = (
             [] if self._refusal else [ReportPair(ModuleEventType.TAKES_OVER, "takes over", reason)]
         )
@@ -407,9 +408,9 @@ class TakeoverMachine:
         return [*news, self._direct(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """Ask the primary to hand over if its engine hangs while its copy goes on, or if its farmd was stopped."""
+        """Ask the primary to hand over if its engine hangs while its replica goes on, or if its farmd was stopped."""
         is_left = not (seen.peer_in_view and seen.peer_wanted)
-        is_fenced = seen.in_view and is_left and seen.copy.in_sync and seen.wanted and self._by_itself
+        is_fenced = seen.in_view and is_left and seen.replica.in_sync and seen.wanted and self._by_itself
         if not is_fenced or self._fenced_since_s is None:
             self._fenced_since_s, self._has_asked = now_s if is_fenced else None, False
             return []
@@ -425,29 +426,30 @@ class TakeoverMachine:
 
     def _reason_to_wait(self, seen: PairSeen) -> WaitReason | None:
         """Why this node must not take over now, however long nobody serves."""
-        if seen.copy.wait_reason:
-            return seen.copy.wait_reason
+        if seen.replica.wait_reason:
+            return seen.replica.wait_reason
         if not (seen.wanted or self._is_needed(seen)):
             return WaitReason("it is stopped on this node")
         if not seen.in_view:
             return WaitReason("this node is not in the farm: it hears no majority", "`farmctl status` says what helps")
-        if not (self._by_itself or seen.copy.served_last):
+        if not (self._by_itself or seen.replica.served_last):
             return self._manual
-        if self._only_person and not (seen.copy.connected or seen.copy.served_last):
+        if self._only_person and not (seen.replica.connected or seen.replica.served_last):
             return self._only_person  # The last primary may try: its mirror refuses if it may lack something.
         return None
 
     def _is_needed(self, seen: PairSeen) -> bool:
-        """The other node wants the module, which is stopped here, and may be refused until it has this copy's data."""
-        return self._by_itself and seen.copy.connected and seen.peer_in_view and seen.peer_wanted
+        """The other node wants the module, which is stopped here, and may be refused until it has this replica's
+        data."""
+        return self._by_itself and seen.replica.connected and seen.peer_in_view and seen.peer_wanted
 
     def _patience_s(self, seen: PairSeen) -> float:
         if not seen.wanted:
             return SILENT_PATIENCE_S
-        if not seen.peer_in_view and not seen.copy.connected:
+        if not seen.peer_in_view and not seen.replica.connected:
             return 0.0 if self._had_everything else BOOT_PATIENCE_S
-        if seen.copy.connected:
-            return IDLE_PATIENCE_S if seen.copy.served_last else OTHER_PATIENCE_S
+        if seen.replica.connected:
+            return IDLE_PATIENCE_S if seen.replica.served_last else OTHER_PATIENCE_S
         return SILENT_PATIENCE_S
 
     def _wait(self, wait_reason: WaitReason) -> None:
@@ -460,11 +462,11 @@ class TakeoverMachine:
 
 def can_hand_over(seen: PairSeen) -> bool:
     """The other node could take the module from this one now."""
-    return seen.copy.in_sync and seen.in_view and seen.peer_in_view and not _is_unfit_there(seen)
+    return seen.replica.in_sync and seen.in_view and seen.peer_in_view and not _is_unfit_there(seen)
 
 
 def _is_unfit_there(seen: PairSeen) -> bool:
-    return seen.copy.peer_is_full or seen.copy.peer_cannot_serve or seen.peer_drained or not seen.peer_wanted
+    return seen.replica.peer_is_full or seen.replica.peer_cannot_serve or seen.peer_drained or not seen.peer_wanted
 
 
 _WORDS = {

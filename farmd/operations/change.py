@@ -150,7 +150,7 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
 def _refuse_beside_an_edit(client: Client, target: int) -> None:
     """Refuse if this server has an edit that is not in force: the person may mean that edit, and not the revision."""
     difference = ""
-    with suppress(FarmError):  # A mistake in the files must not prevent a rollback.
+    with suppress(FarmError):  # An error in the files must not prevent a rollback.
         difference = client.compare_configuration().data["difference"]
     if difference:
         raise EDIT_BLOCKS_ROLLBACK.error(number=target)

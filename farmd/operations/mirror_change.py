@@ -96,7 +96,7 @@ def _plan(cluster: Clients, name: str, wanted: MirrorOptions, operator: Operator
 
 
 def _refuse_own_directory(wanted: MirrorOptions) -> None:
-    """The shell that has started this command would keep the mirror from covering the directory."""
+    """The shell that has started this command would keep the mirror from guarding the directory."""
     with suppress(FileNotFoundError):
         for path in (one for one in wanted.add if Path.cwd().is_relative_to(Path(one).resolve())):
             raise BAD_MIRROR_CHANGE.error(option=path, cause="your shell is in it", remedy="Run `cd /` first")

@@ -14,12 +14,16 @@ if TYPE_CHECKING:
 
 
 def advice_after_removal(
-    module: ModuleData, copy: Mapping[str, Any], stopped_on: str = "all servers", was: str = "", me: str = "this server"
+    module: ModuleData,
+    replica: Mapping[str, Any],
+    stopped_on: str = "all servers",
+    was: str = "",
+    me: str = "this server",
 ) -> str:
     """The end of the message of `remove`: how to run the application without farmd, and where its data are.
 
-    `copy` is the status of its mirror on `me`, and `was` is that copy's role just before the stop. Raises Refused if
-    the other copy may be newer, and is not connected: after the removal nothing would know which copy counts.
+    `replica` is the status of its mirror on `me`, and `was` is that replica's role just before the stop. Raises Refused
+    if the other replica may be newer, and is not connected: after the removal nothing would know which replica counts.
     """
     how = "enable --now" if module["mode"] == "mirror" else "start"
     start = f"systemctl {how} {' '.join(module['services'])}"
@@ -27,15 +31,15 @@ def advice_after_removal(
     if module["mode"] != "mirror":
         by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
         return f"{stopped}. `farmctl module undo {module['name']}` brings the module back{by_hand}"
-    name, has_data = module["name"], copy.get("generation", "0") != "0"
+    name, has_data = module["name"], replica.get("generation", "0") != "0"
     peer = module.get("peer", "the other server")
-    if has_data and "primary" not in (copy["role"], was) and not copy["peer"]["connected"]:
+    if has_data and "primary" not in (replica["role"], was) and not replica["peer"]["connected"]:
         raise PEER_MAY_BE_NEWER.error(module=name, peer=peer)
-    then = _out_of_image(copy) if copy.get("image_bytes") and not _is_new(copy) else ""
-    if has_data and not copy["peer"].get("connected"):
+    then = _out_of_image(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
+    if has_data and not replica["peer"].get("connected"):
         then += f".\nIts mirror has no connection to {peer}"
         then += ".\nYou cannot add the module again while that server is off, or a firewall blocks the mirror's port"
-    where = server_with_data(module, copy, was, me)
+    where = server_with_data(module, replica, was, me)
     if not module["services"]:
         return f"{then}{stopped}.\nUse the data on {where}"
     then += ".\nfarmd no longer overrides the settings of the application's systemd units"
@@ -45,8 +49,8 @@ def advice_after_removal(
     return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
-def _out_of_image(copy: Mapping[str, Any]) -> str:
-    place = copy["directory"]
+def _out_of_image(replica: Mapping[str, Any]) -> str:
+    place = replica["directory"]
     return (
         f".\nEach server copies the files out of the image. It has finished when `farmctl mirror status` no longer "
         f"lists the mirror.\nIf {place} then holds only {IMAGE_FILE}, for example because the disk was full, run: "
@@ -54,25 +58,26 @@ def _out_of_image(copy: Mapping[str, Any]) -> str:
     )
 
 
-def _is_new(copy: Mapping[str, Any]) -> bool:
-    return copy.get("generation") == "0" and copy["peer"].get("generation") in ("0", None)
+def _is_new(replica: Mapping[str, Any]) -> bool:
+    return replica.get("generation") == "0" and replica["peer"].get("generation") in ("0", None)
 
 
-def server_with_data(module: ModuleData, copy: Mapping[str, Any], was: str, me: str) -> str:
-    """Which of a mirror's two servers has all data, and why: the one with the newer copy, or else the last primary."""
-    peer, theirs = module.get("peer", "the other server"), copy.get("peer", {})
-    if _is_new(copy) and (module.get("first_on") or theirs["connected"]):
+def server_with_data(module: ModuleData, replica: Mapping[str, Any], was: str, me: str) -> str:
+    """Which of a mirror's two servers has all data, and why: the one with the newer replica, or else the last
+    primary."""
+    peer, theirs = module.get("peer", "the other server"), replica.get("peer", {})
+    if _is_new(replica) and (module.get("first_on") or theirs["connected"]):
         return f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
-    # A copy without a generation may hold anything: its application may have run without farmd.
-    newer = None if "0" in (copy.get("generation"), theirs.get("generation")) else copy.get("newer")
+    # A replica without a generation may hold anything: its application may have run without farmd.
+    newer = None if "0" in (replica.get("generation"), theirs.get("generation")) else replica.get("newer")
     if newer in ("this", "peer"):
         good, stale = (me, peer) if newer == "this" else (peer, me)
-        return f"{good}, as the copy on {stale} lacks data"
-    for role in () if copy.get("split") else (copy.get("role"), was):
+        return f"{good}, as the replica on {stale} lacks data"
+    for role in () if replica.get("split") else (replica.get("role"), was):
         if role == "primary" and not theirs.get("connected"):
-            return f"{me}, as the copy on {peer} lacks all data written since their connection broke"
+            return f"{me}, as the replica on {peer} lacks all data written since their connection broke"
         if role in ("primary", "secondary"):
             return f"{me if role == 'primary' else peer}, which ran it last"
-    if newer == "neither" and copy.get("history"):
-        return f"{me if copy['history'][-1]['node'] == copy['node'] else peer}, which ran it last"
+    if newer == "neither" and replica.get("history"):
+        return f"{me if replica['history'][-1]['node'] == replica['node'] else peer}, which ran it last"
     return "the server that ran it last: the other server may lack data"

@@ -131,7 +131,7 @@ def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
     except FarmError as error:
         if error.code != ConfigError.code or _is_elsewhere(Path(file_of(error.subject)), config, module):
             raise  # `remove` would stop the module on all servers, and only then be refused.
-        return  # The mistake may be in this module, which the caller is about to replace or remove.
+        return  # The error may be in this module, which the caller is about to replace or remove.
     if others := [file for file in edits if not file.startswith(f"modules/{module}/")]:
         raise OTHER_EDITS.error(files=others)
 

@@ -26,7 +26,7 @@ def condition(module: ModuleData) -> str:
     more = fault_of(module)
     if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
         more = "it runs on this server"
-        more += ", and its other server has no current copy yet" if module["mode"] == "mirror" else " only"
+        more += ", and its other server has no current replica yet" if module["mode"] == "mirror" else " only"
     return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
 
 

@@ -52,7 +52,7 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     if is_cluster:
         refuse_without_majority(module, client.status().data["members"])
         patient_client(cluster).compare_configuration(module=module, ask_all=True)
-    before, then = _my_copy(client, module), ""
+    before, then = _my_replica(client, module), ""
     advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
     start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
     yield Progress(
@@ -60,11 +60,11 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     )
     try:
         yield from _stop(cluster, client, module, config)
-        copy, was = _my_copy(client, module), before.get("role", "")
-        then = advice_after_removal(data, copy, where, was, answer.node)
+        replica, was = _my_replica(client, module), before.get("role", "")
+        then = advice_after_removal(data, replica, where, was, answer.node)
         if data["mode"] == "mirror":  # Say it now: the removal deletes the record, and farmctl may be cut off.
             yield Progress(
-                "data", f"after the removal, use the data on {server_with_data(data, copy, was, answer.node)}"
+                "data", f"after the removal, use the data on {server_with_data(data, replica, was, answer.node)}"
             )
         if not is_cluster:
             yield from _remove_here(cluster, config, module, then)
@@ -101,7 +101,7 @@ def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
         raise REMOVAL_LACKS_QUORUM.error(module=module, away=away)
 
 
-def _my_copy(client: Client, module: str) -> Mapping[str, Any]:
+def _my_replica(client: Client, module: str) -> Mapping[str, Any]:
     return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
 
 

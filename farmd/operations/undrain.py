@@ -35,7 +35,7 @@ def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[N
         raise NOT_AGREED.error(command=f"undrain of {node}")
 
 
-def warn_of_old_copies(client: Client, node: str) -> Steps[bool]:
+def warn_of_old_replicas(client: Client, node: str) -> Steps[bool]:
     """Say which mirror modules may lose writes if `node` goes on alone. Returns whether there are any."""
     answer = client.status()
     if answer.node != node:
@@ -64,7 +64,7 @@ def give_up_lost(cluster: Clients) -> Steps[None]:
     if 2 * sum(is_silent) < len(is_silent):
         return  # A majority is there, even if this server has no lease at the moment.
     me = next(member["name"] for member in members if member["self"])
-    yield from warn_of_old_copies(client, me)
+    yield from warn_of_old_replicas(client, me)
     with suppress(Refused):  # There is a majority.
         client.ready(me, alone=True)
         yield from wait(lambda: client.status().data["lease"]["valid"], SERVES_S)

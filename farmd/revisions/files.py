@@ -94,7 +94,7 @@ def with_own(farm_toml: str, here: str) -> str:
 
 
 def _split(text: str) -> tuple[str, str]:
-    """Return a farm.toml without its `[node]`, and that table. The text may have mistakes."""
+    """Return a farm.toml without its `[node]`, and that table. The text may have errors."""
     rest = _OWN_TABLE.sub("", f"{text}\n")
     own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(f"{text}\n"))
     try:

@@ -87,7 +87,7 @@ def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
 
 
 def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmConfig:
-    """Could this server go by `files`? Raises ConfigError with the place of every mistake. `own`: see `put`."""
+    """Could this server go by `files`? Raises ConfigError with the place of every error. `own`: see `put`."""
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
     with _staged(files, farm_toml, own) as staged:
         return reader.load(staged)
@@ -130,7 +130,7 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
 
 
 def archive_of(farm_toml: Path) -> RevisionArchive:
-    """This server's archive. It is found even if farm.toml has a mistake."""
+    """This server's archive. It is found even if farm.toml has an error."""
     with suppress(OSError):
         if found := _STATE_DIR.search(text_here(farm_toml)):
             return RevisionArchive(farm_toml.absolute().parent / found[1])
@@ -313,8 +313,8 @@ def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
 def _with_good_table(farm_toml: Path) -> str:
     """The text from which this server's `[node]` table is taken.
 
-    That is the present farm.toml, or, if its table has a mistake, the farm.toml with which farmd last came up.
-    Otherwise the mistake would block changes made elsewhere, on this server or on all.
+    That is the present farm.toml, or, if its table has an error, the farm.toml with which farmd last came up.
+    Otherwise the error would block changes made elsewhere, on this server or on all.
     """
     from farmd.config.farm.schema import ServerFile
     from farmd.config.schema_errors import read_shape
@@ -330,7 +330,7 @@ def _with_good_table(farm_toml: Path) -> str:
 
 @contextmanager
 def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Iterator[Path]:
-    """`files` as this server would have them, in a folder that is gone afterwards. Mistakes name `farm_toml`."""
+    """`files` as this server would have them, in a folder that is gone afterwards. Errors name `farm_toml`."""
     folder = farm_toml.absolute().parent
     with (
         writing(folder, "See `df`"),

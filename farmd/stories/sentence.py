@@ -12,9 +12,9 @@ from farmd.compat.stories import completed_story, former_owners, waits_for_modul
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
 from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
-from farmd.stories.copies import accepted_loss, has_caught_up, why_refused
 from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
 from farmd.stories.moments import Moment, span
+from farmd.stories.replicas import accepted_loss, has_caught_up, why_refused
 
 Sentences = tuple[str, ...]
 """Each without its full stop."""
@@ -120,7 +120,7 @@ _COMMANDED = {
     ModuleEventType.FORCESTOP_REQUESTED: "ended by force",
     ModuleEventType.SWAP_REQUESTED: "handed over to its other node",
     ModuleEventType.PRIM_REQUESTED: "made primary",
-    ModuleEventType.TRIAL_REQUESTED: "tried on a clone of its copy",
+    ModuleEventType.TRIAL_REQUESTED: "tried on a clone of its replica",
 }
 _GIVEN_UP = (ModuleEventType.STOP_REQUESTED, ModuleEventType.FORCESTOP_REQUESTED)
 _CLOCKS_MS = 100
@@ -167,7 +167,7 @@ def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Sto
     if ModuleEventType.WAIT in kinds:
         return _ending(story, "It starts by itself when that is fixed", needs_help=True)
     if has_caught_up(draft, moments):
-        return _ending(story, "Its copy is up to date again")
+        return _ending(story, "Its replica is up to date again")
     return _unfinished(story, f"It is not healthy yet: see `farmctl module show {draft.module}`")
 
 

@@ -111,7 +111,7 @@ class Options:
     0: the run assumes that no write is under way when it begins.
     """
     before: Path | None = None
-    """The file with the node's record from before the resync (`CopySnapshot.before`). It need not exist.
+    """The file with the node's record from before the resync (`ReplicaSnapshot.before`). It need not exist.
 
     The target empties it, durably, before its first change to the copy: that record no longer describes the copy then.
     """

@@ -70,7 +70,7 @@ def test_an_administrator_adds_a_module_on_all_servers_and_stops_it_on_one(farm:
     person.close()
 
 
-def test_an_administrator_adds_a_vip_in_a_form_and_sees_every_mistake(farm: Farm, browser: Browser) -> None:
+def test_an_administrator_adds_a_vip_in_a_form_and_sees_every_error(farm: Farm, browser: Browser) -> None:
     person = Person(browser, farm, "admin")
     page = person.page
     person.go("/configuration")

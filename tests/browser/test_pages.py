@@ -54,7 +54,7 @@ def _answers(person: Person, package: Path) -> Iterator[str]:
     page.get_by_label("farm.toml", exact=True).fill("prot = 1")
     page.get_by_role("button", name="Check").click()
     person.reads("Line 1, column 1")
-    yield "a mistake"
+    yield "an error"
     person.go("/add/module")
     page.get_by_label("Package (.safe)").set_input_files(package)
     page.get_by_role("button", name="Open it").click()

@@ -145,7 +145,7 @@ def test_the_keyboard_reaches_everything_and_shows_where_it_is(tmp_path: Path, c
         context.close()
 
 
-def test_a_mistake_in_the_configuration_is_told_while_it_is_typed(tmp_path: Path, chromium: Browser) -> None:
+def test_an_error_in_the_configuration_is_told_while_it_is_typed(tmp_path: Path, chromium: Browser) -> None:
     with RunningStage(Stage(tmp_path, "calm")) as stage:
         port = stage.open()
         context = chromium.new_context()

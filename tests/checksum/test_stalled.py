@@ -111,13 +111,13 @@ def test_a_source_that_is_stopped_inside_a_frame_says_why(pair: tuple[Path, Path
         assert "the peer has stopped: the comparison was cancelled" in str(taking.result.exception(60))
 
 
-@pytest.mark.parametrize("has_copy", [True, False], ids=["old contents", "no copy"])
-def test_a_further_name_is_not_believed_before_the_contents_have_arrived(tmp_path: Path, has_copy: bool) -> None:
+@pytest.mark.parametrize("has_replica", [True, False], ids=["old contents", "no copy"])
+def test_a_further_name_is_not_believed_before_the_contents_have_arrived(tmp_path: Path, has_replica: bool) -> None:
     with disk(tmp_path, 64) as mount:
         source, target = mount / "source", mount / "target"
         for root, last in ((source, b"new"), (target, b"old")):
             (root / "folder").mkdir(parents=True)
-            if root == source or has_copy:
+            if root == source or has_replica:
                 (root / "first").write_bytes(bytes(4 << 20) + last)
                 os.utime(root / "first", ns=(0, 10**18))
                 os.link(root / "first", root / "folder/further")

@@ -99,7 +99,7 @@ class LabModule:
         return {node for node, buckets in self.farm.buckets(self.nodes[0], group="web").items() if buckets}
 
     def whole(self) -> bool:
-        """Whether every node has clients of the module, and none says that something hinders it."""
+        """Whether every node has clients of the module, and none says that it is unavailable."""
         shares = [
             share
             for member in self.farm.status(self.nodes[0])["members"]

@@ -74,6 +74,6 @@ def upgrade(farm: Farm, node: str, package: Path) -> None:
     farm.wait(f"{node} serves", lambda: farm.serves(node), seconds=60)
 
 
-def has_heir(farm: Farm, node: str, after: int) -> bool:
+def has_successor(farm: Farm, node: str, after: int) -> bool:
     """Another engine has taken the place of the one that ran at event `after`."""
     return "engine.succeeded" in {event["type"] for event in farm.events(node, after=after)}

@@ -338,7 +338,7 @@ FAULTS = (
         _both(_file("slow")[0], _KILL_WEB, lambda _: time.sleep(4), _file("slow")[1]),
     ),
     Fault(
-        "nginx' configuration has a mistake, and it is killed",
+        "nginx' configuration has an error, and it is killed",
         "no process nginx",
         _both(_nginx("access_log off;", "acces_log off;")[0], _KILL_WEB),
         _nginx("access_log off;", "acces_log off;")[1],

@@ -75,7 +75,7 @@ def test_an_apply_of_unchanged_files_replaces_what_another_node_has_reloaded(far
     file_of(farm, "node2").with_name("farm.toml.edited").unlink()
 
 
-def test_a_mistake_is_named_and_changes_nothing(farm: Farm) -> None:
+def test_an_error_is_named_and_changes_nothing(farm: Farm) -> None:
     text = file_of(farm, "node1").read_text()
     rewrite(farm, ["node1"], replaced('timing = "default"', 'timing = "glacial"'))
 

@@ -24,7 +24,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab, make_folder
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import LabPlan
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import guard_mounts
 from tests.lab.conftest import lab_name
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -138,7 +138,7 @@ def test_down_leaves_the_files_of_a_mirror(tmp_path: Path) -> None:
     (directory / "table").write_text("rows")
     config = MirrorConfig("db", "0" * 32, 1, (Directory(str(directory)),), "192.0.2.1:7800", "192.0.2.2:7800")
     save(folder, config)
-    covers.cover(config, folder)
+    guard_mounts.guard(config, folder)
     lab.down()
     assert (directory / "table").read_text() == "rows"
     assert not lab.plan.directory.exists()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab.builds import ROOT, has_heir, previous_release, started_from, upgrade
+from tests.lab.builds import ROOT, has_successor, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import traffic
 from tests.released import recordings
@@ -31,7 +31,7 @@ def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(
         for node in NODES:
             before, view, seen = running.tally(), farm.status(node)["view"], farm.last_event(node)
             upgrade(farm, node, ROOT)
-            farm.wait("a new engine has taken over", partial(has_heir, farm, node, seen), seconds=60)
+            farm.wait("a new engine has taken over", partial(has_successor, farm, node, seen), seconds=60)
             farm.wait_serving(NODES)
             time.sleep(1)
             assert running.tally().since(before).whole

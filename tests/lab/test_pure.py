@@ -21,7 +21,7 @@ from farmd.lab import packets, render
 from farmd.lab.chapters import DemoPromise
 from farmd.lab.demo import summary
 from farmd.lab.load import parse
-from farmd.lab.observer import Asked, judge
+from farmd.lab.observer import Asked, classify
 from farmd.lab.packets import Announcement, Flow, read_announcement, read_syn, syn_frame
 from farmd.lab.plan import FIRST_CLIENT_PORT, VIP, VIP6, VIRTUAL_MAC, LabPlan, NetworkManager
 from farmd.lab.probe import flows_of, owners, takeover
@@ -140,15 +140,15 @@ def test_the_capture_filter_jumps_stay_inside() -> None:
 def test_two_nodes_for_one_syn_is_a_double_and_a_repeat_is_none() -> None:
     plan = LabPlan("a")
     asked = [Asked(FLOW, 0, [(1, MAC1), (2, MAC2)]), Asked(FLOW, 3, [(4, MAC1), (5, MAC1)]), Asked(FLOW, 6)]
-    seen = judge(plan, asked, [Announcement(VIP, MAC1, MAC1), Announcement(VIP, VIRTUAL_MAC, MAC1)], 0, 0)
+    seen = classify(plan, asked, [Announcement(VIP, MAC1, MAC1), Announcement(VIP, VIRTUAL_MAC, MAC1)], 0, 0)
     assert (seen.syns, seen.answered, seen.by_node) == (3, 2, {"node1": 2, "node2": 1})
     assert seen.doubles == len(seen.examples) == 1
     assert "node1 after" in seen.examples[0]
     assert "node2 after" in seen.examples[0]
     assert len(seen.wrong_announcements) == 1
     assert not seen.clean
-    assert judge(plan, asked[1:], [], 0, 0).clean
-    assert not judge(plan, asked[1:], [], 0, 1).clean, "a witness that looked away proves nothing"
+    assert classify(plan, asked[1:], [], 0, 0).clean
+    assert not classify(plan, asked[1:], [], 0, 1).clean, "a witness that looked away proves nothing"
 
 
 def test_takeover_is_the_last_bucket_to_be_answered_again() -> None:

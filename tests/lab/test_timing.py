@@ -77,7 +77,7 @@ def test_the_doctor_knows_of_a_pause_on_another_node_after_its_farmd_has_restart
     stop_farmd(farm, "node2")
     farm.lab.start("node2")
     farm.wait("the next farmd knows it", lambda: pause_ms() >= 250, seconds=PATIENCE_S)
-    (said,) = timing.judge(timing.ask(reader.load(file_of(farm, "node1"))))
+    (said,) = timing.diagnose(timing.ask(reader.load(file_of(farm, "node1"))))
     assert said.code == "pause-outlasts-timing"
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from tests.lab.builds import another_layout, another_program, has_heir, new_build, upgrade
+from tests.lab.builds import another_layout, another_program, has_successor, new_build, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of
 from tests.lab.numbered import has_rule, numbered, serve_echo
@@ -71,7 +71,7 @@ def test_nobody_notices_a_build_whose_maps_have_another_layout(make_farm: MakeFa
         for node in NODES:
             last = farm.last_event(node)
             upgrade(farm, node, package)
-            farm.wait("its heir is here", lambda node=node, last=last: has_heir(farm, node, last), seconds=60)  # type: ignore[misc]
+            farm.wait("its successor is here", lambda node=node, last=last: has_successor(farm, node, last), seconds=60)  # type: ignore[misc]
             farm.wait(f"{node} serves", lambda node=node: farm.serves(node))  # type: ignore[misc]
             assert "began with fresh maps: the last run had layout" in farm.status(node)["filter"][0]["reason"]
             time.sleep(1)

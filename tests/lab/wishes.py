@@ -47,7 +47,7 @@ class Wishes:
     health: int = 0
     notify: bool = False
     login: bool = False
-    third_vote: str = ""
+    tiebreaker: str = ""
     names_interface: bool = True
     socket: str = SOCKETS[0]
     address: str = ADDRESSES[0]
@@ -84,8 +84,8 @@ class Wishes:
             text += f'virtual_mac = "{self.virtual_mac.hex(":")}"\n'
         if self.gateway:
             text += f'gateway = "{GATEWAY}"\n'
-        if self.third_vote:
-            text += f'third_vote = "{self.third_vote}"\n'
+        if self.tiebreaker:
+            text += f'third_vote = "{self.tiebreaker}"\n'
         if voters := [name for name in self.voters if name != self.absent]:
             text += f"voters = {voters}\n".replace("'", '"')
         return text
@@ -130,7 +130,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "who is notified": ("notify", _EITHER),
     "the login for mail": ("login", _EITHER),
     # Only a farm of two asks the store. This one has to agree on it all the same.
-    "the third vote": ("third_vote", ("", "etcd://127.0.0.1:2379")),
+    "the tiebreaker": ("tiebreaker", ("", "etcd://127.0.0.1:2379")),
     "the interfaces": ("names_interface", _EITHER),
 }
 """By duty: the wish that it changes, and the values to choose from."""

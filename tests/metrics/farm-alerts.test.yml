@@ -395,8 +395,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, farm: web, node: node1, mirror: db}
             exp_annotations:
-              summary: 'A mirror has only one good copy.'
-              description: 'Mirror db on node1 is not in sync. If the server with the good copy fails now, data is lost.'
+              summary: 'A mirror has only one good replica.'
+              description: 'Mirror db on node1 is not in sync. If the server with the good replica fails now, data is lost.'
               runbook_url: '/user/farmd/runbooks/resync-stuck.html'
   # The modules' alerts: web fails on node1, comes back, and fails for good; node2 goes on for a while.
   - interval: 15s

@@ -216,7 +216,7 @@ def _ask_from_now(node: MirrorNode, arbiter: str) -> None:
 
 
 @rotates
-def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
+def test_a_return_to_an_earlier_arbiter_promotes_no_stale_replica() -> None:
     with TwoNodes("mar") as nodes:
         one, two = begin(nodes)
         before = one.wait_in_sync()
@@ -233,7 +233,7 @@ def test_a_return_to_an_earlier_arbiter_promotes_no_stale_copy() -> None:
 
 @pytest.mark.parametrize("restarts", [False, True])
 @rotates
-def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_copy(restarts: bool) -> None:
+def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_stale_replica(restarts: bool) -> None:
     witness = "witness:10.93.0.1:7900"
     with TwoNodes("maw", arbiter=witness) as nodes:
         nodes.start_witness()
@@ -255,7 +255,7 @@ def test_an_arbiter_that_was_not_asked_while_the_primary_went_on_promotes_no_sta
 
 
 @rotates
-def test_after_both_copies_were_given_up_the_refusal_says_that_the_files_stay() -> None:
+def test_after_both_replicas_were_given_up_the_refusal_says_that_the_files_stay() -> None:
     with TwoNodes("mag") as nodes:
         one, two = begin(nodes)
         (one.data / "file").write_text("kept")

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from farmd.base.files.handles import scoped
-from farmd.mirror.datapath.copy_state import UNTRUSTED
-from farmd.mirror.datapath.directories import cover_all
+from farmd.mirror.datapath.directories import guard_all
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import UNTRUSTED
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.pair import stop
 from tests.mirror.support.writing import until
@@ -80,9 +80,9 @@ def test_a_node_does_not_offer_to_promote_a_peer_whose_xfs_has_shut_down() -> No
         one.ctl("demote")
         one.wait("free to choose", lambda status: "promote either node" in status["why"])
         run("xfs_io", "-x", "-c", "shutdown", two.second)
-        why = one.wait("told of it", lambda status: "the copy of the peer (10.93.0.2) cannot serve" in status["why"])[
-            "why"
-        ]
+        why = one.wait(
+            "told of it", lambda status: "the replica of the peer (10.93.0.2) cannot serve" in status["why"]
+        )["why"]
         assert "promote this node" in why
         one.ctl("promote")
 
@@ -193,8 +193,8 @@ def test_a_primary_whose_xfs_shuts_down_in_the_middle_of_a_mkdir_hands_over() ->
 
 
 @rotates
-def test_a_node_whose_own_mount_of_the_copy_was_taken_away_names_its_way_back() -> None:
-    """`umount -A -l DEVICE` does that. No resync can reach this copy then."""
+def test_a_node_whose_own_mount_of_the_replica_was_taken_away_names_its_way_back() -> None:
+    """`umount -A -l DEVICE` does that. No resync can reach this replica then."""
     with TwoNodes("eum") as nodes:
         _, two = begin(nodes)
         run("umount", "-l", two.backing)
@@ -265,7 +265,7 @@ def test_a_resync_does_not_take_an_inode_that_cannot_be_read_for_a_deleted_file(
         one.wal_disk.unmount()
         run("debugfs", "-w", "-R", f"set_inode_field /wal/{damaged} extra_isize 999", one.wal_disk.image)
         one.wal_disk.mount()
-        assert [error for _, error in cover_all(one.state)] == [None, None]
+        assert [error for _, error in guard_all(one.state)] == [None, None]
         one.ctl("start")
         one.ctl("promote")
         two.ctl("start")

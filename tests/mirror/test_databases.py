@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real database servers on a mounted mirror; afterwards the copy, opened by itself, has everything."""
+"""Real database servers on a mounted mirror; afterwards the replica, opened by itself, has everything."""
 
 from __future__ import annotations
 
@@ -53,19 +53,19 @@ def postgres(data: Path, sockets: Path, shared_buffers: str = "32MB", address: s
         as_postgres(*control, "-m", "fast", "stop")
 
 
-def test_sqlite_keeps_every_commit_at_the_copy() -> None:
+def test_sqlite_keeps_every_commit_at_the_replica() -> None:
     with Pair() as pair:
         pair.join()
         for mode in ("delete", "wal"):
             path = pair.mount / f"{mode}.db"
             base = sqlite3.connect(path, isolation_level=None)
             base.execute(f"PRAGMA journal_mode={mode}")
-            # FULL does not sync the deletion of a rollback journal, which a copy then may undo the last commit with.
+            # FULL does not sync the deletion of a rollback journal, which a replica then may undo the last commit with.
             base.execute("PRAGMA synchronous=EXTRA")
             base.execute("CREATE TABLE t (n INTEGER)")
             for number in range(100):
                 base.execute("INSERT INTO t VALUES (?)", (number,))
-            # Without a clean close: what the copy has now is what a crash here would leave.
+            # Without a clean close: what the replica has now is what a crash here would leave.
             taken = pair.base / f"taken-{mode}"
             shutil.copytree(pair.copy, taken)
             found = sqlite3.connect(taken / f"{mode}.db")
@@ -79,7 +79,7 @@ def test_sqlite_keeps_every_commit_at_the_copy() -> None:
 
 
 @pytest.mark.rotates(1, group="postgresql")
-def test_postgresql_runs_on_the_mirror_and_on_its_copy() -> None:
+def test_postgresql_runs_on_the_mirror_and_on_its_replica() -> None:
     with Pair() as pair:
         pair.join()
         data, sockets = pair.mount / "data", pair.base / "sockets"

@@ -161,7 +161,7 @@ def test_a_promotion_that_cannot_mount_all_directories_mounts_none() -> None:
         two.wait_in_sync()
         one.ctl("demote")
         with one.paused():
-            subprocess.run(["umount", "-l", str(place)], check=True)  # its cover
+            subprocess.run(["umount", "-l", str(place)], check=True)  # its guard mount
             place.rename(away)
         said = str(one.ctl("promote", code=8)["stderr"])
         assert str(place) in said
@@ -252,7 +252,7 @@ from farmd.mirror.datapath import kernel_mounts
 bind = kernel_mounts.bind
 def last(source, directory):
     bind(source, directory)
-    if "node.worker" in open("/proc/self/cmdline").read():  # The agent, whose parent is this test, mounts covers.
+    if "node.worker" in open("/proc/self/cmdline").read():  # The agent, whose parent is this test, mounts guards.
         os.kill(0, signal.SIGKILL)  # The agent's group. Process 1 of a namespace ignores its own signal.
         os._exit(9)
 kernel_mounts.bind = last
@@ -362,7 +362,7 @@ def test_nodes_whose_images_are_in_different_directories_say_in_which() -> None:
     with TwoNodes("mdi", "--image", "32M", second="tmpfs") as nodes:
         one, two = nodes.nodes
         two.ctl("stop")
-        two.uncover()
+        two.unguard()
         file = two.state / "m/mirror.toml"
         exchanged = {'name = "wal"': 'name = "data"', 'name = "data"': 'name = "wal"'}
         file.write_text("\n".join(exchanged.get(line, line) for line in file.read_text().splitlines()))
@@ -377,7 +377,7 @@ def test_a_start_without_one_of_the_directories_is_refused() -> None:
     with TwoNodes("mdm", second="tmpfs") as nodes:
         one = nodes.one
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         place = one.places["wal"]
         place.rmdir()
         assert f"{place}: it cannot be opened" in str(one.ctl("start", code=1)["stderr"])

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import WANTED
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import top
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.power import VolatileDisk
 from tests.mirror.support.volatile import SICK
@@ -60,7 +60,7 @@ def on_disk(path: Path) -> bytes:
 
 
 @rotates
-def test_a_copy_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> None:
+def test_a_replica_whose_disk_lost_writes_counts_only_when_the_disk_has_them() -> None:
     with TwoNodes("eio", disks=DISKS, disk=VolatileDisk, peer_timeout_s=3.0) as nodes:
         begin(nodes)
         write(nodes.one.data / "before", b"good" * 100_000)
@@ -118,7 +118,7 @@ def test_a_lost_write_is_mended_although_another_program_got_the_error(how: str)
 
 
 @rotates
-def test_a_copy_is_not_promoted_although_another_program_got_the_error() -> None:
+def test_a_replica_is_not_promoted_although_another_program_got_the_error() -> None:
     with TwoNodes("eig", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = begin(nodes)
         one.wait_for_empty_log()
@@ -217,7 +217,7 @@ def test_a_read_only_primary_serves_on_until_its_peer_can_write() -> None:
 
 
 @rotates
-def test_a_copy_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> None:
+def test_a_replica_whose_disk_fails_while_the_primary_dies_is_not_promoted() -> None:
     """Nothing of that was synced before, and Linux tells of the error only once."""
     with TwoNodes("eid", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = begin(nodes)
@@ -245,7 +245,7 @@ def test_a_primary_whose_disk_dies_hands_over() -> None:
 
 
 @rotates
-def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> None:
+def test_a_failed_disk_overwrites_the_other_replica_only_by_a_persons_word() -> None:
     with TwoNodes("eiw", disks=DISKS, disk=VolatileDisk) as nodes:
         one, two = begin(nodes)
         write(one.data / "before", b"good" * 100_000)
@@ -254,7 +254,9 @@ def test_a_failed_disk_overwrites_the_other_copy_only_by_a_persons_word() -> Non
         with sick(one), pytest.raises(OSError, match="error"):
             write(one.data / "table", TABLE)
         two.ctl("start")
-        one.wait("careful", lambda status: status["peer"]["connected"] and "disk of this copy failed" in status["why"])
+        one.wait(
+            "careful", lambda status: status["peer"]["connected"] and "disk of this replica failed" in status["why"]
+        )
         assert two.status()["consistent"]
         (one.data / "table").unlink()
         one.ctl("resync", "--no-wait")
@@ -268,7 +270,7 @@ def fail_a_write_alone(nodes: TwoNodes) -> None:
     one.wait("alone", lambda status: status["gate"] == "alone")
     with sick(one), pytest.raises(OSError, match="error"):
         write(one.data / "table", TABLE)
-    one.wait("careful", lambda status: "disk of this copy failed" in status["why"])
+    one.wait("careful", lambda status: "disk of this replica failed" in status["why"])
 
 
 @rotates
@@ -298,7 +300,7 @@ def test_a_resync_from_a_disk_that_has_failed_a_write_ends_with_a_warning() -> N
 
 
 def follow(node: MirrorNode, advice: str) -> None:
-    """Run the commands that `advice` names to make a copy on a sound disk writable."""
+    """Run the commands that `advice` names to make a replica on a sound disk writable."""
     advice, _, after_error = advice.partition("If `dmesg` shows an error")
     assert "run a file system check" in after_error, "Btrfs refuses a remount after an error"
     commands = re.findall("`(u?mount [^`]+|farmctl mirror (?:stop|start) m)`", advice)
@@ -329,7 +331,7 @@ def test_a_secondary_on_a_read_only_disk_names_the_way_out() -> None:
 
 @rotates
 def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_out() -> None:
-    """The agent's own mount of the copy inherits "read-only" when the agent starts."""
+    """The agent's own mount of the replica inherits "read-only" when the agent starts."""
     with TwoNodes("erm", second="ext4") as nodes:
         one, two = begin(nodes)
         subprocess.run(["mount", "-o", "remount,bind,ro", two.second], check=True)
@@ -346,7 +348,7 @@ def test_a_read_only_mount_of_a_writable_file_system_is_noticed_and_has_a_way_ou
 
 
 @rotates
-def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
+def test_the_way_out_reaches_a_read_only_mount_that_the_guard_mount_hides() -> None:
     with TwoNodes("erh", second="tmpfs") as nodes:
         one, two = nodes.nodes
         place = two.places["wal"]
@@ -363,7 +365,7 @@ def test_the_way_out_reaches_a_read_only_mount_that_the_cover_hides() -> None:
 
 
 @rotates
-def test_a_check_fails_for_a_bad_disk_although_the_copies_are_still_in_sync() -> None:
+def test_a_check_fails_for_a_bad_disk_although_the_replicas_are_still_in_sync() -> None:
     with TwoNodes("erc", second="tmpfs") as nodes:
         begin(nodes)
         nodes.two.ctl("status", "--check")
@@ -419,7 +421,7 @@ def test_a_secondary_says_that_its_ext4_became_read_only_after_an_error() -> Non
 
 
 @rotates
-def test_a_copy_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:
+def test_a_replica_on_a_read_only_disk_is_not_promoted_before_that_is_mended() -> None:
     with TwoNodes("ero", second="tmpfs") as nodes:
         one, two = begin(nodes)
         one.kill()

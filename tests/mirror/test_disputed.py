@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A verify has found the primary's file damaged. Only a person's order overwrites the good copy on the secondary."""
+"""A verify has found the primary's file damaged. Only a person's order overwrites the good replica on the secondary."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ def dispute(nodes: TwoNodes) -> None:
     (nodes.one.places["data"] / "table").write_text("wrong")
     (nodes.two.data / "table").write_text("right")
     nodes.one.ctl("verify", code=3)
-    nodes.two.wait("knowing it", lambda status: "this copy differs" in status["why"])
+    nodes.two.wait("knowing it", lambda status: "this replica differs" in status["why"])
 
 
 @pytest.mark.parametrize("mishap", ["uncovered", "secondary dies", "primary dies"])
 @rotates
-def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str) -> None:
+def test_no_resync_overwrites_the_good_replica_and_the_way_out_keeps_it(mishap: str) -> None:
     with TwoNodes("dsp") as nodes:
         one, two = nodes.nodes
         dispute(nodes)
@@ -39,13 +39,13 @@ def test_no_resync_overwrites_the_good_copy_and_the_way_out_keeps_it(mishap: str
             victim.kill()
             victim.ctl("start")
         if mishap == "primary dies":
-            one.wait("warning", lambda status: "cannot know which copy is right" in status["why"])
+            one.wait("warning", lambda status: "cannot know which replica is right" in status["why"])
             one.ctl("promote")
         status = one.wait("halted", lambda status: status["resync_halted"] and status["peer"]["consistent"] is not None)
         (one.places["data"] / "newer").write_text("only here")
 
         [problem] = mirror_problems(status | {"wanted": True})  # These tests run agents unsupervised.
-        for said in ("no resync to the peer (10.93.0.2) begins by itself", "`farmctl mirror resync m`", "`copy here`"):
+        for said in ("no resync to the peer (10.93.0.2) begins by itself", "`farmctl mirror resync m`", "`replica at`"):
             assert said in problem["text"]
         assert "table" in {each["path"] for each in one.ctl("diff")["findings"]}
         assert (two.data / "table").read_text() == "right"
@@ -70,10 +70,10 @@ Resync.run = run
 
 @pytest.mark.parametrize("orders", [("swap",), ("demote", "promote")], ids=["swap", "demote"])
 @rotates
-def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
+def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_replica(
     tmp_path: Path, orders: tuple[str, ...]
 ) -> None:
-    """A handover, as by a drain, is no choice of a copy. A program appends to the file before a resync could end."""
+    """A handover, as by a drain, is no choice of a replica. A program appends to the file before a resync could end."""
     with mutated(tmp_path, LATE_RESYNC), TwoNodes("dsw") as nodes:
         dispute(nodes)
         primary, other = (nodes.two, nodes.one) if "swap" in orders else nodes.nodes
@@ -87,7 +87,7 @@ def test_no_resync_after_a_planned_change_of_roles_overwrites_the_other_copy(
 
         assert (other.data / "table").read_text() == version
         assert "`farmctl mirror resync m`" in status["why"]
-        other.wait("pointing there", lambda status: "is primary and goes on without this copy" in status["why"])
+        other.wait("pointing there", lambda status: "is primary and goes on without this replica" in status["why"])
         primary.ctl("resync", "--no-wait")
         equal(nodes, primary)
 

@@ -297,7 +297,7 @@ def test_a_file_that_was_made_long_before_it_was_written(pair: LogPair, crash: b
 
 
 def test_of_a_hole_nothing_travels_and_nothing_is_read(pair: LogPair) -> None:
-    """16 TiB of it cost nothing. To read them takes hours, and until then there is no second copy."""
+    """16 TiB of it cost nothing. To read them takes hours, and until then there is no second replica."""
     path, end = pair.mount / "file", (1 << 44) - 4096
     path.write_bytes(b"x" * (5 << 20))
     pair.part_in_sync()
@@ -327,8 +327,8 @@ def test_a_directory_with_too_many_names_for_a_frame(tmp_path: Path) -> None:
             pair.fail_back()
 
 
-def test_a_copy_of_a_file_that_was_deleted_by_mistake(pair: LogPair) -> None:
-    """`cp /proc/PID/fd/5 saved` has the kernel copy, and the target has nothing to copy from."""
+def test_a_replica_of_a_file_that_was_deleted_by_mistake(pair: LogPair) -> None:
+    """`cp /proc/PID/fd/5 saved` has the kernel replica, and the target has nothing to copy from."""
     path = pair.mount / "file"
     path.write_text("contents")
     pair.fail_back()
@@ -519,7 +519,7 @@ def test_a_failback_whose_peer_is_gone_can_be_ended() -> None:
 
 
 def test_a_log_that_lies_is_found(pair: LogPair) -> None:
-    """The negative control: with one of its marks gone the copies stay different, and the comparison sees it."""
+    """The negative control: with one of its marks gone the replicas stay different, and the comparison sees it."""
     made = files(pair.mount, 20)
     pair.part_in_sync()
     poke(made[3], 5, b"changed")

@@ -48,7 +48,7 @@ def excluded_below(root: Path) -> list[str]:
 
 
 def begin(pair: LogPair) -> dict[Path, str]:
-    """Equal copies with a file in `logs/new`, `d0` to `d9`; then each side has excluded things of its own."""
+    """Equal replicas with a file in `logs/new`, `d0` to `d9`; then each side has excluded things of its own."""
     (pair.mount / "logs/new").mkdir(parents=True)
     (pair.mount / "logs/new/kept").write_text("kept")
     (pair.mount / "cache").mkdir()

@@ -112,7 +112,7 @@ class HookedPair(LogPair):
             self.fail_back(their_log)
 
     def check(self, their_log: Bitmap | None = None) -> None:
-        """A resync, in which all scripts run, makes the copies equal."""
+        """A resync, in which all scripts run, makes the replicas equal."""
         self.fail_back(their_log)
         assert {path.name for path in self.scripts.iterdir()} <= {"sitecustomize.py", "__pycache__"}
         assert self.differences() == []

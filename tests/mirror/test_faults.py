@@ -143,7 +143,7 @@ def _can_lead(node: MirrorNode) -> bool:
 @pytest.mark.parametrize("victim", ["source", "target"])
 @rotates
 def test_power_lost_in_the_middle_of_a_resync(victim: str) -> None:
-    """A half-synced copy leads nobody; what was acknowledged alone is there when its node is back."""
+    """A half-synced replica leads nobody; what was acknowledged alone is there when its node is back."""
     dice = random.Random(SEED)
     with TwoNodes("fpr", disks={1: "512M", 2: "512M"}, rate_bytes_s=8 * MB) as nodes:
         one, two = begin(nodes)
@@ -418,7 +418,7 @@ def test_the_check_fails_while_the_primarys_disk_is_full() -> None:
 
 
 @rotates
-def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_copy() -> None:
+def test_the_secondarys_full_disk_holds_applications_up_and_then_leaves_it_a_whole_replica() -> None:
     with TwoNodes("ffs", disks={1: "256M", 2: "64M"}, peer_timeout_s=2.0, standby_timeout_s=6) as nodes:
         one, two = begin(nodes)
         (one.data / "before").write_text("on both")

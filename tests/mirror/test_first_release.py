@@ -138,7 +138,7 @@ def test_two_migrated_nodes_keep_their_data_and_history_and_replicate_again(node
             running.enter_context(witness(TODAY, folder, address))
         two.do("start")
         if kind != "operator":
-            assert two.run("promote").returncode == REFUSED, "the register still says that this copy is stale"
+            assert two.run("promote").returncode == REFUSED, "the register still says that this replica is stale"
         one.do("start")
         assert one.do("status")["generation"] == released["generation"]
         assert two.run("promote").returncode == REFUSED

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mirror's own folder has no free block and no free inode, while the disk of the copy has room."""
+"""The mirror's own folder has no free block and no free inode, while the disk of the replica has room."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import WANTED
-from farmd.mirror.datapath.copy_state import UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import UNTRUSTED, VERIFY_FINDING
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import VolatileDisk
 from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write
@@ -95,7 +95,7 @@ def test_after_a_restart_a_node_knows_what_verify_found(how: str) -> None:
         write(two.data / "table", b"wrong")
         with full(two):
             one.ctl("verify", code=3)
-            two.wait("knowing it", lambda status: "this copy differs" in status["why"])
+            two.wait("knowing it", lambda status: "this replica differs" in status["why"])
             if how == "by its own file":
                 one.ctl("stop")
             two.ctl("stop")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A target is half-synced from the first change to its copy: not earlier, and never later."""
+"""A target is half-synced from the first change to its replica: not earlier, and never later."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def _seen(root: Path) -> list[Any]:
 
 
 def _apply_without_mark(root: Path, frames: Frames) -> None:
-    """Run a resync whose first change cannot be noted. The copy must stay as it is."""
+    """Run a resync whose first change cannot be noted. The replica must stay as it is."""
 
     def fail() -> None:
         raise OSError(errno.EROFS, "no mark")
@@ -85,12 +85,12 @@ def _apply_without_mark(root: Path, frames: Frames) -> None:
             assert _seen(root) == before
 
 
-def test_frames_that_find_the_copy_equal_change_nothing(tmp_path: Path) -> None:
+def test_frames_that_find_the_replica_equal_change_nothing(tmp_path: Path) -> None:
     _apply_without_mark(tmp_path, EQUAL)
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_no_frame_changes_the_copy_before_that_is_noted(tmp_path: Path, change: str) -> None:
+def test_no_frame_changes_the_replica_before_that_is_noted(tmp_path: Path, change: str) -> None:
     with pytest.raises(PeerError, match="no mark"):
         _apply_without_mark(tmp_path, CHANGES[change])
 
@@ -111,7 +111,9 @@ SecondarySide.stop, target.on_done = stop_slowly, lambda *_: None
 
 @pytest.mark.parametrize("written", ["never", "before the resync", "into the stream"])
 @pytest.mark.rotates(1)
-def test_an_interrupted_resync_leaves_a_copy_half_synced_only_if_it_has_changed(tmp_path: Path, written: str) -> None:
+def test_an_interrupted_resync_leaves_a_replica_half_synced_only_if_it_has_changed(
+    tmp_path: Path, written: str
+) -> None:
     with TwoNodes("hsy") as nodes:
         one, two = begin(nodes)
         for number in range(20):

@@ -19,7 +19,7 @@ from farmd.base.files.walk import names_below
 from farmd.config.mirror.reader import WANTED
 from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
-from farmd.mirror.datapath.covers import is_covered
+from farmd.mirror.datapath.guard_mounts import is_guarded
 from farmd.trees.beneath import handle_of, remove_tree
 from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.health import unhealthy
@@ -133,7 +133,7 @@ def frozen(node: MirrorNode) -> Iterator[None]:
 
 @contextmanager
 def silent(node: MirrorNode) -> Iterator[None]:
-    """The device of its copy, its record and its logs answers nothing."""
+    """The device of its replica, its record and its logs answers nothing."""
     assert isinstance(node.disk, VolatileDisk)
     with node.disk.hanging():
         yield
@@ -166,7 +166,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
                     assert "With --force" in one.refused(verb)
                 assert "the last writes may be missing" in one.ctl("swap", "--force")["text"]
             takes_over(nodes, waiting)
-            assert is_covered(one.places["wal"])
+            assert is_guarded(one.places["wal"])
             assert "disk hangs" in one.refused("promote", "--accept", "inconsistent")
             two.wait("saying why it is alone", lambda status: "the disk of the peer (10.93.0.1) hangs" in status["why"])
             assert one.status()["consistent"], "a resync has begun while the old data path may still write"
@@ -210,7 +210,7 @@ NodeJournal.paths_that_differ, ChildProcess.do = paths_that_differ, do
 
 
 @rotates
-def test_everything_is_compared_if_the_target_searches_its_copy_for_too_long(tmp_path: Path) -> None:
+def test_everything_is_compared_if_the_target_searches_its_replica_for_too_long(tmp_path: Path) -> None:
     """Its receiving process starts slowly, too, as on a busy server."""
     with mutated(tmp_path, SLOW_SEARCH), TwoNodes("hss") as nodes:
         one, two = begin(nodes)

@@ -16,7 +16,7 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.mirror.datapath import covers, in_use
+from farmd.mirror.datapath import guard_mounts, in_use
 from farmd.mirror.datapath.kernel_mounts import mounted_in, top, unmount_all
 from farmd.mirror.datapath.mount_places import BACKING
 from farmd.mirror.datapath.mount_places import mounts as mounts_of
@@ -113,7 +113,7 @@ def data(tmp_path: Path) -> Iterator[Path]:
         run("cp", "/bin/sh", disk / "my data/sh")
         yield disk / "my data"
     finally:
-        covers.close_copies(disk / "folder")
+        guard_mounts.close_replicas(disk / "folder")
         for place in reversed(mounted_in(disk)):
             unmount_all(place)
 
@@ -122,7 +122,7 @@ def _refusal(data: Path) -> str:
     """Take the steps of a start. Returns why it is refused, or ""."""
     config = MirrorConfig("m", "ab" * 16, 1, (Directory(str(data)),), "192.0.2.1:7800", "192.0.2.2:7800", keys="/keys")
     try:
-        for step in (covers.cover, covers.open_copies, covers.refuse_if_inside):
+        for step in (guard_mounts.guard, guard_mounts.open_replicas, guard_mounts.refuse_if_inside):
             step(config, data.with_name("folder"))
     except Refused as error:
         return str(error)
@@ -142,7 +142,7 @@ def test_a_start_is_not_refused_for(data: Path, what: str) -> None:
         assert _refusal(data) == ""
 
 
-def test_a_start_is_not_refused_for_its_own_copy_in_the_namespace_of_a_sandboxed_service(data: Path) -> None:
+def test_a_start_is_not_refused_for_its_own_replica_in_the_namespace_of_a_sandboxed_service(data: Path) -> None:
     """Under systemd all mounts are shared, and a service such as logind gets each new one as it was attached."""
     run("mount", "--make-shared", data.parent)
     with _program("c.unshare(0x20000); sh('mount --make-rslave /')", data, data.with_name("other")):
@@ -157,7 +157,7 @@ def test_a_stopped_mirror_leaves_no_mount_in_a_sandboxed_service_that_started_af
     with _program("c.unshare(0x20000); sh('mount --make-rslave /')", data, data.with_name("other")) as name:
         mounts = Path("/proc", name.strip("(pid )"), "mountinfo")
         assert str(mounts_of(folder) / BACKING) in mounts.read_text()
-        covers.close_copies(folder)
+        guard_mounts.close_replicas(folder)
         assert str(folder) not in mounts.read_text()
 
 
@@ -175,7 +175,7 @@ def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
     try:
         assert f"the swap file {data}/file" in _refusal(data)
     finally:
-        covers.close_copies(data.with_name("folder"))
+        guard_mounts.close_replicas(data.with_name("folder"))
         unmount_all(data)
         run("swapoff", data / "file")
 
@@ -183,7 +183,7 @@ def test_a_start_names_what_the_kernel_holds(data: Path) -> None:
     with _loop(other / "file") as name:
         assert name in _refusal(data)
     assert f"the mount at {other}" in _refusal(data)
-    assert covers.is_covered(data), "an idle mount must not leave the directory open to a database at boot"
+    assert guard_mounts.is_guarded(data), "an idle mount must not leave the directory open to a database at boot"
     run("umount", other)
     assert _refusal(data) == ""
 

@@ -15,7 +15,7 @@ import pytest
 from farmd.base.files.durable import replace_file
 from farmd.base.net.rpc import Line
 from farmd.config.mirror.reader import NEXT, NEXT_REFUSED, SOCKET, Directory, as_text, load
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import FUSE_TYPE, is_ours, layers
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
@@ -37,7 +37,7 @@ if "farmd.mirror.node" in sys.orig_argv:
                 os._exit(9)
             return real(*words, **more)
         setattr(owner, name, step)
-    dying(layout, "_change"), dying(layout.covers, "uncover"), dying(layout, "sync_folder")
+    dying(layout, "_change"), dying(layout.guard_mounts, "unguard"), dying(layout, "sync_folder")
 """
 
 
@@ -92,7 +92,7 @@ def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path
         two.start()
         equal(nodes, one)
         assert (two.wal / "new").read_text() == "committed, too"
-        assert not any(FlagFile(node.state / "m" / covers.BYPASSED).is_set for node in nodes.nodes)
+        assert not any(FlagFile(node.state / "m" / guard_mounts.BYPASSED).is_set for node in nodes.nodes)
 
         order(one, "stop", alone=True)
         two.ctl("stop")
@@ -103,7 +103,7 @@ def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path
         (one.places["data"] / "own.tmp").write_text("stays here")
         (one.places["data"] / "later").write_text("travels")
         two.wait_in_sync()
-        copy = covers.backing(two.state / "m", load(two.state / "m").directories[0])
+        copy = guard_mounts.backing(two.state / "m", load(two.state / "m").directories[0])
         assert sorted(path.name for path in copy.iterdir()) == ["later", "old"]
         for node in nodes.nodes:
             assert layers(node.second / "wal") == []
@@ -125,7 +125,7 @@ def test_a_directory_that_is_in_use_is_not_added_and_the_mirror_serves_as_before
 
         assert f"sleep (pid {user.pid})" in (one.state / "m" / NEXT_REFUSED).read_text()
         assert layers(one.second / "wal") == []
-        assert not FlagFile(one.state / "m" / covers.BYPASSED).is_set
+        assert not FlagFile(one.state / "m" / guard_mounts.BYPASSED).is_set
         one.ctl("promote")
         two.wait_in_sync()
         assert one.wait_in_sync()["last_resync"]["plan"] == "log"
@@ -138,7 +138,7 @@ def test_a_sandboxed_service_follows_the_mounts_of_a_mirror_to_its_removal() -> 
         one, data = nodes.one, nodes.one.places["data"]
         run("mount", "--make-shared", one.home)
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         one.start()
         begin(nodes)
         words = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", "echo there; exec sleep 300"]

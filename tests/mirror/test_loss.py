@@ -156,7 +156,7 @@ def test_a_peer_whose_disk_is_slow_holds_changes_up_and_is_not_lost(tmp_path: Pa
 
 @contextmanager
 def little_room(pair: Pair) -> Iterator[None]:
-    """The copy is on a disk of 1 MiB."""
+    """The replica is on a disk of 1 MiB."""
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "none", pair.copy], check=True)
     try:
         yield
@@ -197,7 +197,7 @@ def test_the_reason_is_heard_by_a_primary_that_sends_on(tmp_path: Path, tls: boo
             pair.secondary.close()
 
 
-def test_a_killed_primary_leaves_no_hung_mount_and_the_copy_has_every_acknowledged_write(pair: Pair) -> None:
+def test_a_killed_primary_leaves_no_hung_mount_and_the_replica_has_every_acknowledged_write(pair: Pair) -> None:
     ended = threading.Event()
     written: list[int] = []
 

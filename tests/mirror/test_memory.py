@@ -165,7 +165,7 @@ def test_a_stream_whose_thread_cannot_start_is_lost_and_closed(arm: Arm, thread:
         assert (pair.copy / "file").read_text() == "x"
 
 
-def test_a_copy_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_that_the_disk_fails_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LD_PRELOAD", preload_library("badcopy", tmp_path))
     with Pair() as pair:
         (pair.mount / "from").write_text("x")

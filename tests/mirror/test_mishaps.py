@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One system call fails or comes late: the copies stay equal, or the data path says that they may differ."""
+"""One system call fails or comes late: the replicas stay equal, or the data path says that they may differ."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_a_peer_tells_a_file_that_it_cannot_read_from_one_that_is_gone(pair: Pai
 
 @pytest.mark.parametrize("peer", ["roomy", "crowded"])
 @pytest.mark.parametrize("how", ["unlink", "replace"])
-def test_the_source_of_a_running_copy_is_removed(
+def test_the_source_of_a_running_replica_is_removed(
     request: pytest.FixtureRequest, pair: Pair, mishaps: Mishaps, peer: str, how: str
 ) -> None:
     data, source = os.urandom(8192), pair.mount / "source"
@@ -150,7 +150,7 @@ def test_a_file_that_may_have_a_name_is_not_skipped(pair: Pair, mishaps: Mishaps
 
 @contextmanager
 def _file_of_unknown_name(pair: Pair) -> Iterator[int]:
-    """The descriptor of `b`. The data path knew the file as `a`, which is removed. The copy has a `b`, too."""
+    """The descriptor of `b`. The data path knew the file as `a`, which is removed. The replica has a `b`, too."""
     (pair.copy / "b").touch()
     with scoped(os.open(pair.mount / "a", os.O_RDWR | os.O_CREAT)) as fd:
         os.link(pair.mount / "a", pair.mount / "b")

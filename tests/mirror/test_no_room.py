@@ -31,7 +31,7 @@ DISKS = {1: "320M", 2: "320M"}
 
 @pytest.mark.parametrize("options", [(), ("--zero-range", "--keep-size")], ids=["longer", "zeroed"])
 @rotates
-def test_an_fallocate_that_finds_no_room_leaves_both_copies_equal(options: tuple[str, ...]) -> None:
+def test_an_fallocate_that_finds_no_room_leaves_both_replicas_equal(options: tuple[str, ...]) -> None:
     with TwoNodes("nfa", disks=DISKS) as nodes:
         one, _ = begin(nodes)
         write(one.data / "table", b"x" * 100_000)
@@ -50,14 +50,14 @@ class FewInodes(Disk):
 
 
 @rotates
-def test_a_secondary_without_inodes_keeps_its_whole_copy() -> None:
+def test_a_secondary_without_inodes_keeps_its_whole_replica() -> None:
     with TwoNodes("nin", disks={2: "128M"}, disk=FewInodes, peer_timeout_s=2.0) as nodes:
         one, two = begin(nodes)
         for number in range(400):
             write(one.data / str(number), b"x")
         one.wait("careful", lambda status: "disk of the peer (10.93.0.2) is full" in status["why"])
         assert two.status()["consistent"]
-        two.wait("naming it", lambda status: "is full, so this copy is not brought" in status["trouble"])
+        two.wait("naming it", lambda status: "is full, so this replica is not brought" in status["trouble"])
 
 
 @rotates
@@ -118,7 +118,7 @@ def test_times_for_which_the_stream_has_no_room_are_equal_on_both_nodes() -> Non
 
 @rotates
 def test_a_node_follows_although_its_own_folder_is_full() -> None:
-    """Its copy is on another disk, which has room."""
+    """Its replica is on another disk, which has room."""
     nodes = TwoNodes("nfo")
     one, two = nodes.nodes
     one.state.mkdir(parents=True)

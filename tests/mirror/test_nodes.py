@@ -23,7 +23,7 @@ MB = 1 << 20
 
 @rotates
 def test_a_first_primary_says_that_its_peer_lacks_everything() -> None:
-    """What changed since is known to the byte, and says nothing: the peer has never had a copy."""
+    """What changed since is known to the byte, and says nothing: the peer has never had a replica."""
     with TwoNodes("mfp") as nodes:
         one, two = nodes.nodes
         two.ctl("stop")
@@ -123,7 +123,7 @@ def test_failback_while_the_application_writes() -> None:
         equal(nodes)
 
 
-def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up() -> None:
+def test_a_stale_replica_is_refused_and_a_split_is_shown_until_one_side_is_given_up() -> None:
     with TwoNodes("mst") as nodes:
         one, two = begin(nodes)
         fail_over(one, two)
@@ -149,7 +149,7 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
 
         for advice in (two.status()["why"], two.refused("promote")):
             assert "`farmctl mirror resync m --give-up`" in advice
-        assert "this copy is given up" in two.ctl("resync", "--give-up")["text"]
+        assert "this replica is given up" in two.ctl("resync", "--give-up")["text"]
         one.wait_in_sync()
         assert not (two.data / "only-two").exists()
         assert (two.data / "only-one").read_text() == "forced"
@@ -158,7 +158,7 @@ def test_a_stale_copy_is_refused_and_a_split_is_shown_until_one_side_is_given_up
 
 @pytest.mark.parametrize("arbiter", [None, "operator"], ids=["file", "operator"])
 @rotates
-def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | None) -> None:
+def test_giving_up_the_newer_replica_warns_and_names_the_way_back(arbiter: str | None) -> None:
     with TwoNodes("gnw", arbiter=arbiter) as nodes:
         one, two = nodes.one, nodes.two
         begin(nodes)
@@ -166,10 +166,10 @@ def test_giving_up_the_newer_copy_warns_and_names_the_way_back(arbiter: str | No
         (one.data / "newer").write_text("acknowledged alone")
         one.ctl("demote")
         two.ctl("start")
-        one.wait("the newer copy", lambda status: status["newer"] == "this")
+        one.wait("the newer replica", lambda status: status["newer"] == "this")
         assert "NEWER" in one.ctl("resync", "--give-up")["text"]
-        two.wait("the only copy", lambda status: status["newer"] == "this")
-        assert "both copies are now new or given up" in two.ctl("resync", "--give-up")["text"]
+        two.wait("the only replica", lambda status: status["newer"] == "this")
+        assert "both replicas are now new or given up" in two.ctl("resync", "--give-up")["text"]
         one.ctl("promote", "--accept", "stale")
         one.wait_in_sync()
         assert (one.data / "newer").read_text() == "acknowledged alone"
@@ -199,18 +199,18 @@ def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_t
         (one.data / "table").write_bytes(os.urandom(16 * MB))
         waits.touch()
         two.ctl("start")
-        two.wait("an untouched target", lambda status: "this copy is still consistent" in status["why"])
+        two.wait("an untouched target", lambda status: "this replica is still consistent" in status["why"])
         one.kill()
         two.wait("whole", lambda status: not status["peer"]["connected"] and not status["half_synced"])
 
         waits.unlink()
         one.ctl("start")
         one.ctl("promote")
-        two.wait("changed", lambda status: "there is only one consistent copy" in status["why"])
+        two.wait("changed", lambda status: "there is only one consistent replica" in status["why"])
 
 
 @rotates
-def test_a_half_synced_copy_is_refused() -> None:
+def test_a_half_synced_replica_is_refused() -> None:
     with TwoNodes("mhs") as nodes:
         one, two = nodes.nodes
         for number in range(4):
@@ -273,19 +273,19 @@ def test_a_directory_in_use_is_not_taken_away() -> None:
 
 
 @rotates
-def test_an_empty_directory_in_its_place_is_not_taken_for_the_copy() -> None:
+def test_an_empty_directory_in_its_place_is_not_taken_for_the_replica() -> None:
     with TwoNodes("mid") as nodes:
         one, two = begin(nodes)
         (one.data / "precious").write_text("only here and there")
         two.ctl("stop")
-        two.uncover()
+        two.unguard()
         place = two.places["data"]
         kept = place.rename(place.with_name("kept"))
         place.mkdir()
         said = str(two.ctl("start", code=1)["stderr"])
-        assert "it is not the directory that this node's copy was in" in said
+        assert "it is not the directory that this node's replica was in" in said
         assert "--id" in said
-        two.uncover()
+        two.unguard()
         place.rmdir()
         kept.rename(place)
         two.ctl("start")

@@ -87,7 +87,7 @@ def test_nodes_that_exclude_different_things_do_not_replicate() -> None:
 
 
 @rotates
-def test_a_mistake_in_the_file_is_named_by_line_and_column() -> None:
+def test_an_error_in_the_file_is_named_by_line_and_column() -> None:
     with TwoNodes("mxf", "--exclude", "*.tmp") as nodes:
         one = nodes.one
         one.ctl("stop")
@@ -173,9 +173,9 @@ def test_a_directory_that_is_a_mount_point() -> None:
             node.ctl("stop")
         assert differences(one.data, two.data) == []
 
-        # What is below would be taken for the copy, and the peer's files would go.
+        # What is below would be taken for the replica, and the peer's files would go.
         place = two.places["data"]
-        two.uncover()
+        two.unguard()
         subprocess.run(["umount", "--lazy", str(place)], check=True)
         said = two.ctl("start", code=1)["stderr"]
         assert "nothing is mounted there" in said

@@ -33,7 +33,7 @@ def set_aside(node: MirrorNode) -> list[Path]:
     return list(map(Path, node.status()["set_aside"]))
 
 
-def test_a_first_copy_sets_the_other_nodes_files_aside_once() -> None:
+def test_a_first_replica_sets_the_other_nodes_files_aside_once() -> None:
     with TwoNodes("nfc", second="tmpfs") as nodes:
         one, two = nodes.nodes
         write(one.data / "table", b"of node 1")
@@ -67,7 +67,7 @@ def test_a_first_copy_sets_the_other_nodes_files_aside_once() -> None:
 
 
 @rotates
-def test_without_room_the_first_copy_waits_for_a_person() -> None:
+def test_without_room_the_first_replica_waits_for_a_person() -> None:
     with TwoNodes("nnr", disks={2: "128M"}) as nodes:
         one, two = nodes.nodes
         write(one.data / "table", b"of node 1")
@@ -101,7 +101,7 @@ def test_on_xfs_files_are_set_aside_without_room(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("agent", ["runs", "is stopped"])
 @rotates
-def test_what_a_program_wrote_on_an_uncovered_standby_is_set_aside(tmp_path: Path, agent: str) -> None:
+def test_what_a_program_wrote_on_an_unguarded_standby_is_set_aside(tmp_path: Path, agent: str) -> None:
     at_once = "from farmd.mirror.node.local import own_files\nown_files._NOTICED_WITHIN_NS = 0"
     with mutated(tmp_path, at_once * (agent == "is stopped")), TwoNodes("nsw") as nodes:
         one, two = nodes.nodes

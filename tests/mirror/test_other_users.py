@@ -18,7 +18,7 @@ from farmd.base.errors import FarmError
 from farmd.cli.mirror.directories import directories_of
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
-from farmd.mirror.datapath import covers, kernel_mounts
+from farmd.mirror.datapath import guard_mounts, kernel_mounts
 from farmd.mirror.datapath.mount_places import new_mounts
 from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.node.local import snapshot
@@ -48,9 +48,9 @@ def top(tmp_path: Path) -> Iterator[Path]:
     (disk.point / "etc/main/shadow").write_text("secret")
     run("chown", "-R", str(USER), disk.point / "15")
     yield disk.point
-    covers.close_copies(disk.point / "m")
+    guard_mounts.close_replicas(disk.point / "m")
     shutil.rmtree(new_mounts(disk.point / "m"), ignore_errors=True)  # `snapshot_of` leaves a link there.
-    covers.close_copies(disk.point)
+    guard_mounts.close_replicas(disk.point)
 
 
 def config_of(top: Path) -> MirrorConfig:
@@ -65,14 +65,14 @@ def plant(link: Path, target: Path | str) -> None:
     os.lchown(link, USER, USER)
 
 
-def snapshot_of(top: Path) -> snapshot.CopySnapshot:
-    place = covers.backing(top / "m", config_of(top).directories[0])
+def snapshot_of(top: Path) -> snapshot.ReplicaSnapshot:
+    place = guard_mounts.backing(top / "m", config_of(top).directories[0])
     place.parent.mkdir(parents=True)
     place.symlink_to(top / "15/main")
-    return snapshot.CopySnapshot(top / "m", config_of(top))
+    return snapshot.ReplicaSnapshot(top / "m", config_of(top))
 
 
-async def make(kept: snapshot.CopySnapshot) -> None:
+async def make(kept: snapshot.ReplicaSnapshot) -> None:
     await kept.make(RECORD)
     while not await kept.make(None):
         pass
@@ -127,8 +127,8 @@ def test_a_snapshot_whose_folder_is_the_users_is_not_restored(top: Path) -> None
     asyncio.run(work())
 
 
-def test_a_restore_follows_no_link_that_comes_while_it_copies(top: Path) -> None:
-    """A process that is older than the cover can still change the copy."""
+def test_a_restore_follows_no_link_that_comes_while_it_replicas(top: Path) -> None:
+    """A process that is older than the guard mount can still change the replica."""
     (top / "15/main/base").mkdir()
     (top / "15/main/base/planted").write_text("the user's")
     kept, execute = snapshot_of(top), subprocess.run
@@ -159,7 +159,7 @@ def test_the_owner_renames_nothing_while_cp_fills_his_folders(top: Path, what: s
             tries.append(execute(["mkdir", "new"], cwd=folder, user=USER, capture_output=True).returncode)
         return execute(command, **options)
 
-    async def restore(kept: snapshot.CopySnapshot) -> None:
+    async def restore(kept: snapshot.ReplicaSnapshot) -> None:
         await make(kept)
         with patch.object(subprocess, "run", meddled):
             await kept.restore()
@@ -198,8 +198,8 @@ def test_nothing_is_mounted_through_a_link(top: Path, link: str, target: str, wh
     pack(image.point, SIZE, top / "m")
     plant(top / link, top / target)
     acts = {
-        "cover": lambda: covers.cover(config, top / "m"),
-        "backing": lambda: covers.open_copies(config, top / "m"),
+        "cover": lambda: guard_mounts.guard(config, top / "m"),
+        "backing": lambda: guard_mounts.open_replicas(config, top / "m"),
         "primary": kernel_mounts.BindMounts(image.point, (("", directory),)).mount,
         "image": image.mount,
     }
@@ -239,7 +239,7 @@ def test_an_image_that_is_not_roots_alone_is_not_used(top: Path, harm: str) -> N
 
 
 @pytest.mark.parametrize(("link", "target"), [("15", "etc"), ("15/main", "etc/main"), ("15/main", "etc/new")])
-def test_a_users_link_does_not_choose_the_copy(top: Path, link: str, target: str) -> None:
+def test_a_users_link_does_not_choose_the_replica(top: Path, link: str, target: str) -> None:
     plant(top / link, top / target)
     with pytest.raises(PermissionError, match=f"chown -h root {top / link}"):
         datafolders.make([str(top / "15/main")])

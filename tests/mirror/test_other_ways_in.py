@@ -11,7 +11,7 @@ from time import sleep
 
 import pytest
 
-from farmd.mirror.datapath.covers import is_covered
+from farmd.mirror.datapath.guard_mounts import is_guarded
 from tests.mirror.support.nodes import TwoNodes, begin
 from tests.mirror.test_sharing import run
 
@@ -47,7 +47,7 @@ def test_a_swap_keeps_what_was_written_through_another_mount_of_the_image() -> N
         written: dict[str, str] = {}
         try:
             swap = pool.submit(one.ctl, "swap")
-            while not swap.done() and not is_covered(one.places["data"]):
+            while not swap.done() and not is_guarded(one.places["data"]):
                 sleep(0.05)
             with suppress(OSError):
                 for name in map(str, itertools.takewhile(lambda _: not swap.done(), itertools.count())):

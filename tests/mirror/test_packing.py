@@ -107,7 +107,7 @@ def test_no_file_is_lost_wherever_the_power_fails(disk: Disk, files: Path, way: 
     assert line > 12
 
 
-def test_files_beside_an_image_are_not_taken_for_copies(disk: Disk, files: Path) -> None:
+def test_files_beside_an_image_are_not_taken_for_replicas(disk: Disk, files: Path) -> None:
     backing, folder = place(disk, files)
     pack(backing, SIZE, folder)
     (backing / "newer").touch()

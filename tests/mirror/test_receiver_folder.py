@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import Directory, MirrorConfig
-from farmd.mirror.datapath.copy_state import UNTRUSTED
+from farmd.mirror.datapath.replica_state import UNTRUSTED
 from farmd.mirror.node.local.disk import RECEIVER_FOLDER
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.nodes import NodeId
@@ -104,10 +104,10 @@ PLANTED: dict[str, Callable[[Path, Path], object]] = {
 
 
 @pytest.mark.parametrize("what", PLANTED)
-def test_only_a_regular_file_with_a_record_says_that_the_copy_is_untouched(
+def test_only_a_regular_file_with_a_record_says_that_the_replica_is_untouched(
     folder: Path, raw_disk: Path, what: str
 ) -> None:
-    snapshot = CopySnapshot(folder, CONFIG)
+    snapshot = ReplicaSnapshot(folder, CONFIG)
     snapshot.before.write_bytes(SLOT)
     assert snapshot.record_if_unchanged == RECORD
     snapshot.before.unlink()

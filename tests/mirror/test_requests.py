@@ -191,7 +191,7 @@ def test_who_makes_many_small_files_waits_for_a_slow_peer_instead_of_losing_it()
         with _stopped_peer(pair) as pool:
             making = pool.submit(make)
             until("it waits or ends", lambda: _waiting(pair) > 0 or making.done())
-            assert not wait([making], 0.5).done, "goes on, however far the copy is behind"
+            assert not wait([making], 0.5).done, "goes on, however far the replica is behind"
             assert pair.primary.do("stats")["stats"]["lag_frames"] > most_frames
         making.result()
         pair.await_acks()
@@ -254,7 +254,7 @@ def test_without_waiting_the_lag_is_shown_and_bounded() -> None:
                 time.sleep(0.01)
             before = len(written)
             time.sleep(0.2)
-            assert (len(written), lag["waiting"]) == (before, 1), "goes on, however far the copy is behind"
+            assert (len(written), lag["waiting"]) == (before, 1), "goes on, however far the replica is behind"
             assert bound < lag["lag_bytes"] < bound + 2 * size
             os.kill(pair.secondary.process.pid, signal.SIGCONT)
             writer.join(DEADLINE_S)

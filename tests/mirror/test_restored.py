@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A server is restored from a snapshot of its disk, which holds both its copy and the mirror's folder."""
+"""A server is restored from a snapshot of its disk, which holds both its replica and the mirror's folder."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_a_secondary_that_only_lost_power_is_resynced_from_the_log() -> None:
 
 @pytest.mark.parametrize("arbiter", [None, "operator"])
 @rotates
-def test_a_restored_primary_is_not_promoted_beside_the_newer_copy(arbiter: str | None) -> None:
+def test_a_restored_primary_is_not_promoted_beside_the_newer_replica(arbiter: str | None) -> None:
     with TwoNodes("rsr", disks=DISKS, arbiter=arbiter) as nodes:
         one, two = nodes.nodes
         _restore_a_primary(nodes)
@@ -104,7 +104,7 @@ def test_a_restored_primary_is_not_promoted_beside_the_newer_copy(arbiter: str |
 
 
 @rotates
-def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer_copy() -> None:
+def test_a_restored_primary_that_was_promoted_alone_does_not_overwrite_the_newer_replica() -> None:
     with TwoNodes("rsa", disks=DISKS) as nodes:
         one, two = nodes.nodes
         _restore_a_primary(nodes)

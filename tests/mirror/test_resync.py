@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Comparing and resync without a log: verify and repair under load, a cut resync, a seeded copy, limits, estimates."""
+"""Comparing and resync without a log: verify and repair under load, a cut resync, a seeded replica, limits,
+estimates."""
 
 from __future__ import annotations
 
@@ -145,7 +146,7 @@ def test_a_first_sync_from_a_restored_backup_moves_only_what_differs() -> None:
         for number in range(30):
             (one.data / f"f{number}").write_bytes(os.urandom(MB))
         two.ctl("stop")
-        two.uncover()
+        two.unguard()
         shutil.copytree(one.data, two.data, dirs_exist_ok=True)  # contents and times, as a backup restores them
         with (one.data / "f7").open("r+b") as file:
             file.seek(100_000)

@@ -21,7 +21,7 @@ from tests.mirror.test_sharing import Xfs
 pytestmark = pytest.mark.root
 
 Trees = tuple[Path, Path, Callable[[], None]]
-"""Where programs write, the target's copy, and a function that makes the copy equal and checks that."""
+"""Where programs write, the target's replica, and a function that makes the replica equal and checks that."""
 
 
 @contextmanager

@@ -22,10 +22,10 @@ from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.host import datafolders
 from farmd.mirror.datapath import directory_identity
-from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.directories import refuse_subvolumes
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.node.local.clone import DirectoryClone
-from farmd.mirror.node.local.snapshot import CopySnapshot, share_tree
+from farmd.mirror.node.local.snapshot import ReplicaSnapshot, share_tree
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, fail_over
@@ -82,7 +82,7 @@ def _btrfs(tmp_path: Path) -> Iterator[Path]:
 
 
 def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]:
-    """Lose node 1 while it overwrites the copy of node 2. Returns the files that this copy had before."""
+    """Lose node 1 while it overwrites the replica of node 2. Returns the files that this replica had before."""
     one, two = begin(nodes)
     files = {f"table{number}": os.urandom(1 << 20) for number in range(8)}
     for name, data in files.items():
@@ -147,7 +147,7 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == mixture
 
 
-def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
+def test_a_replica_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
     btrfs: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("farmd.mirror.datapath.mount_places.ALL_MOUNTS", btrfs.parent / "run")
@@ -163,7 +163,7 @@ def test_a_copy_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
     run("cp", "-a", data, btrfs / "expected")
 
     async def there_and_back() -> None:
-        snapshot = CopySnapshot(folder, config)
+        snapshot = ReplicaSnapshot(folder, config)
         await snapshot.make(MirrorRecord(bytes(16), NodeId(1), consistent=True))
         await snapshot.make(None)
         write(data / "table", b"new")
@@ -281,7 +281,7 @@ def test_a_mirror_on_btrfs_fails_over_and_comes_back_from_its_log(disk: type[Dis
 
 
 @rotates
-def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
+def test_a_full_btrfs_is_told_and_its_replica_stays_whole() -> None:
     """Btrfs counts the room that it keeps for names as free."""
     with TwoNodes("ebf", disks=DISKS, disk=Btrfs) as nodes:
         begin(nodes)
@@ -293,7 +293,7 @@ def test_a_full_btrfs_is_told_and_its_copy_stays_whole() -> None:
 
 
 def test_a_mirror_does_not_begin_with_a_subvolume_below_its_directory(btrfs: Path) -> None:
-    """Programs could not use it, and the first copy would mix its hard links up with others."""
+    """Programs could not use it, and the first replica would mix its hard links up with others."""
     data, folder = btrfs / "data", btrfs / "mirrors/m"
     for each in (data / "tables", data / "mounted", folder):
         each.mkdir(parents=True)
@@ -351,20 +351,20 @@ def test_a_subvolume_is_no_mount_point_for_a_module(btrfs: Path) -> None:
     assert datafolders.make(folders) == [(folders[0], True), (folders[1], False)]
 
 
-def test_an_old_snapshot_in_the_place_of_the_directory_is_not_taken_for_the_copy(btrfs: Path) -> None:
+def test_an_old_snapshot_in_the_place_of_the_directory_is_not_taken_for_the_replica(btrfs: Path) -> None:
     """It has the same inode number and time of birth, and lacks what was acknowledged since."""
 
-    def start(*, holds_copy: bool) -> None:
+    def start(*, holds_replica: bool) -> None:
         with scoped(os.open(btrfs / "data", os.O_RDONLY)) as fd:
-            directory_identity.check(btrfs, {"data": fd}, holds_copy=holds_copy)
+            directory_identity.check(btrfs, {"data": fd}, holds_replica=holds_replica)
 
-    start(holds_copy=False)
+    start(holds_replica=False)
     run("btrfs", "subvolume", "snapshot", btrfs / "data", btrfs / "old")
-    start(holds_copy=True)
+    start(holds_replica=True)
     (btrfs / "data").rename(btrfs / "new")
     (btrfs / "old").rename(btrfs / "data")
-    with pytest.raises(Refused, match="not the directory that this node's copy was in"):
-        start(holds_copy=True)
+    with pytest.raises(Refused, match="not the directory that this node's replica was in"):
+        start(holds_replica=True)
 
 
 def rot(one: MirrorNode, name: str, mark: bytes) -> None:
@@ -413,7 +413,7 @@ def test_a_promotion_does_not_count_on_a_spare_process_that_has_died() -> None:
         assert two.pids()[0] == agent
 
 
-def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_copy(tmp_path: Path) -> None:
+def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_replica(tmp_path: Path) -> None:
     for number in (1, 2):
         point, image = tmp_path / f"disk{number}", tmp_path / f"image{number}"
         point.mkdir()
@@ -424,7 +424,7 @@ def test_another_ext4_that_was_made_in_the_same_second_does_not_pass_for_the_cop
                 scoped(os.open(point, os.O_RDONLY)) as fd,
                 pytest.raises(Refused, match="not the directory") if number == 2 else nullcontext(),
             ):
-                directory_identity.check(tmp_path, {"data": fd}, holds_copy=number == 2)
+                directory_identity.check(tmp_path, {"data": fd}, holds_replica=number == 2)
         finally:
             run("umount", point)
 
@@ -440,12 +440,13 @@ def test_a_resync_from_the_log_that_meets_a_bad_block_names_the_file_and_is_not_
         rot(one, "table", data[8192:8256])
         two.ctl("start")
         one.wait("failed", lambda status: "the first is table" in status["trouble"])
-        one.wait("leaving the other copy alone", lambda status: "begins by itself" in status["why"])
+        one.wait("leaving the other replica alone", lambda status: "begins by itself" in status["why"])
 
 
 @rotates
 def test_acls_reach_an_xfs_from_another_file_system() -> None:
-    """XFS lists each ACL under a second name, which the other copy lacks. Removing that name would remove the ACL."""
+    """XFS lists each ACL under a second name, which the other replica lacks. Removing that name would remove the
+    ACL."""
     name, nobody = "system.posix_acl_access", 0xFFFFFFFF
     entries = [(1, 6, nobody), (2, 4, 99), (4, 0, nobody), (16, 4, nobody), (32, 0, nobody)]
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
@@ -465,7 +466,7 @@ def test_acls_reach_an_xfs_from_another_file_system() -> None:
 
 
 @rotates
-def test_a_half_synced_copy_that_was_given_up_still_gets_its_snapshot_back() -> None:
+def test_a_half_synced_replica_that_was_given_up_still_gets_its_snapshot_back() -> None:
     with TwoNodes("elg", disks=DISKS, disk=Xfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         two = nodes.two
         files = cut_a_resync(nodes)

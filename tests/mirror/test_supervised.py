@@ -126,7 +126,7 @@ def test_a_mirror_that_was_stopped_stays_stopped_and_one_that_cannot_run_is_a_pr
         _restart_farmd(two)
         status = two.api().status().data
         assert (status["farm"], len(status["problems"])) == ("", 1)
-        assert _warnings(two) == ["mirror m is stopped on this node, so this copy gets no changes and cannot serve"]
+        assert _warnings(two) == ["mirror m is stopped on this node, so this replica gets no changes and cannot serve"]
         assert [(each["role"], each["wanted"]) for each in status["mirrors"]] == [("stopped", False)]
 
         two.ctl("start")

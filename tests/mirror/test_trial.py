@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An application starts on a clone of the secondary's copy, while the primary writes; nobody else notices."""
+"""An application starts on a clone of the secondary's replica, while the primary writes; nobody else notices."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def result(node: MirrorNode, process: subprocess.Popen[bytes]) -> dict[str, Any]
     return {"good": False, "said": f"{told.subject}: {told.cause}"} if isinstance(told, FarmError) else told
 
 
-def test_a_clone_is_the_copy_at_one_moment_and_what_happens_to_it_stays_in_its_room() -> None:
+def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_its_room() -> None:
     with TwoNodes("mtr") as nodes:
         begin(nodes)
         with counting(nodes.one.data) as took:
@@ -218,7 +218,7 @@ echo mine >ring; sync ring
             finally:
                 ended.set()
             writing.result()
-        assert nodes.one.ctl("verify")["equal"], "what the trial wrote is not in the copy"
+        assert nodes.one.ctl("verify")["equal"], "what the trial wrote is not in the replica"
         assert f"{nodes.two.home}/.data" not in subprocess.check_output(["losetup"], text=True)
 
 
@@ -284,7 +284,7 @@ def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:
             (data / "pg_hba.conf").write_text(rules)
             told = result(nodes.two, want(nodes.two, trial_script(["postgresql"])))
             assert (told["good"], "pg_hba.conf" in told["said"]) == (is_good, not is_good), told
-        # A copy that no server can start is found out before it is needed.
+        # A replica that no server can start is found out before it is needed.
         nodes.one.ctl("verify")
         (data / "global/pg_control").write_bytes(bytes(8192))
         nodes.two.wait_in_sync()

@@ -101,7 +101,7 @@ def victims(nodes: TwoNodes, who: str) -> list[int]:
 
 
 def kill_in_a_repair(nodes: TwoNodes, who: str) -> None:
-    """The copies differ, a repair has begun to mend, and its victims die at once."""
+    """The replicas differ, a repair has begun to mend, and its victims die at once."""
     one, two = nodes.nodes
     right, before = rot(nodes)
     dying = victims(nodes, who)
@@ -158,7 +158,7 @@ def test_killed_in_the_middle_of_a_repair_it_is_never_worse_and_ends_equal(who: 
 
 @rotates
 def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
-    """The primary dies in the middle: the other's copy is as good as it was, and leads; then both are equal."""
+    """The primary dies in the middle: the other's replica is as good as it was, and leads; then both are equal."""
     with TwoNodes("vks", freeze_s=PATIENT) as nodes:
         one, two = nodes.nodes
         for path in names(one.data):
@@ -175,22 +175,22 @@ def test_the_secondary_of_a_repair_that_was_killed_may_lead() -> None:
 
 @pytest.mark.parametrize("way_out", ["resync", "accept"])
 @rotates
-def test_a_copy_that_verify_found_different_is_not_promoted_without_a_word(way_out: str) -> None:
+def test_a_replica_that_verify_found_different_is_not_promoted_without_a_word(way_out: str) -> None:
     with TwoNodes("vnp") as nodes:
         one, two = nodes.nodes
         (one.data / "table").write_text("right")
         begin(nodes)
         (two.data / "table").write_text("wrong")
         one.ctl("verify", code=3)
-        two.wait("knowing it", lambda status: "this copy differs" in status["why"])
+        two.wait("knowing it", lambda status: "this replica differs" in status["why"])
         one.ctl("demote")
         two.ctl("stop")
         two.ctl("start")
         two.wait("naming the way out", lambda status: "Promote the peer (10.93.0.1)" in status["why"])
         one.wait("saying the same", lambda status: "Promote server1" in status["why"])
-        assert all("cannot know which copy is right" in node.status()["why"] for node in nodes.nodes)
+        assert all("cannot know which replica is right" in node.status()["why"] for node in nodes.nodes)
         refusal = two.refused("promote")
-        assert "cannot know which copy is right" in refusal
+        assert "cannot know which replica is right" in refusal
         assert "`farmctl mirror resync m`" in refusal
         assert "--accept stale" in refusal
         if way_out == "resync":
@@ -245,7 +245,7 @@ def test_a_verify_that_is_too_slow_under_load_says_what_that_means_and_what_to_d
         said = " ".join(one.ctl("verify", code=1)["stderr"].split())
         assert "verify of m: some names differed" in said
         assert "comparing them again took over the 2 s for which changes may be frozen" in said
-        assert "assume that the copies may differ. For the next try, let programs write less" in said
+        assert "assume that the replicas may differ. For the next try, let programs write less" in said
         (one.data / "after").write_bytes(b"thawed")
 
 
@@ -408,7 +408,7 @@ NodeJournal.set_must_compare_all = lambda self: None
     ids=["no resync is ordered", "nothing is noted on disk"],
 )
 @rotates
-def test_without_a_resync_behind_a_repair_that_was_cut_the_copies_stay_different(
+def test_without_a_resync_behind_a_repair_that_was_cut_the_replicas_stay_different(
     tmp_path: Path, lines: str, who: str
 ) -> None:
     with mutated(tmp_path, lines), TwoNodes("vmc", freeze_s=PATIENT) as nodes:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that others wrote to wear out file systems, on a mounted mirror. Afterwards both copies are compared."""
+"""Programs that others wrote to wear out file systems, on a mounted mirror. Afterwards both replicas are compared."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_fio_reads_what_it_wrote_while_the_secondary_comes_and_goes(tmp_path: Pa
 
 
 @rotates
-def test_both_copies_are_equal_after_the_file_stressors_of_stress_ng() -> None:
+def test_both_replicas_are_equal_after_the_file_stressors_of_stress_ng() -> None:
     program = found("/usr/bin/stress-ng", "stress-ng")
     with TwoNodes("wst") as nodes:
         begin(nodes)

@@ -30,9 +30,9 @@ _OTHER_ASSEMBLY = re.compile(r'asm volatile\(\s*"[^"]')
 class Kind(StrEnum):
     """Programs that can be built."""
 
-    JUDGE = "judge"
+    CLASSIFIER = "classifier"
     """Reads frames, writes verdicts; AddressSanitizer and UndefinedBehaviorSanitizer."""
-    JUDGE_MEMORY = "judge-memory"
+    CLASSIFIER_MEMORY = "classifier-memory"
     """The same with MemorySanitizer: says when a decision depends on what was never written."""
     FUZZ = "fuzz"
     """libFuzzer with AddressSanitizer and UndefinedBehaviorSanitizer."""
@@ -41,8 +41,8 @@ class Kind(StrEnum):
 
 
 FLAGS: Mapping[Kind, tuple[str, ...]] = {
-    Kind.JUDGE: (f"-fsanitize=address,{UNDEFINED}",),
-    Kind.JUDGE_MEMORY: ("-fsanitize=memory", "-fsanitize-memory-track-origins"),
+    Kind.CLASSIFIER: (f"-fsanitize=address,{UNDEFINED}",),
+    Kind.CLASSIFIER_MEMORY: ("-fsanitize=memory", "-fsanitize-memory-track-origins"),
     Kind.FUZZ: (f"-fsanitize=fuzzer,address,{UNDEFINED}",),
     Kind.COVERAGE: ("-fsanitize=fuzzer", "-fprofile-instr-generate", "-fcoverage-mapping"),
 }
@@ -72,7 +72,7 @@ def build(kind: Kind, mutant: Mutant | None = None) -> Path:
     _copy_filter(folder / "ebpf", mutant)
     variants = folder / "variants.bin"
     variants.write_bytes(b"".join(world.table for world in worlds.WORLDS))
-    main = HERE / ("driver.c" if kind.startswith("judge") else "fuzz.c")
+    main = HERE / ("driver.c" if kind.startswith("classifier") else "fuzz.c")
     target = folder / kind
     command = [clang, "-O1", "-g", "-fno-omit-frame-pointer", *WARNINGS, *FLAGS[kind]]
     if "memory" not in kind:

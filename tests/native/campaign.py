@@ -22,7 +22,7 @@ from pathlib import Path
 from farmd.model.buckets import BUCKETS
 from farmd.model.rules import MAX_GROUPS
 from tests.native.build import Kind, build
-from tests.native.judge import Judge
+from tests.native.classifier import Classifier
 from tests.native.oracle import BEREFT, FORMER, FRESH, HELD, OWN, SEND_ON, Arrival, Oracle, Told
 from tests.native.packets import Generator
 from tests.native.worlds import NODES, READING_TTL, WORLDS
@@ -70,26 +70,26 @@ def by_group(rng: random.Random, possible: Sequence[int]) -> list[bytes]:
 
 
 def run_batch(program: Path, seed: int, batch: int) -> Tally:
-    """One batch: a farm, planes, a lease, `BATCH` frames."""
+    """One batch: a farm, bitmaps, a lease, `BATCH` frames."""
     rng = random.Random(f"{seed}/{batch}")
     world = WORLDS[batch % len(WORLDS)]
     oracle, generator, tally = Oracle(world), Generator(world, f"{seed}/{batch}/frames"), Tally()
     possible = DIRECTED_STATES if world.sends_on else STATES
-    oracle.planes = by_group(rng, possible)
+    oracle.bitmaps = by_group(rng, possible)
     oracle.routes = list(zip(by_group(rng, TAKERS), by_group(rng, TAKERS), strict=True))
     oracle.open = batch % 30 != 7 and batch % 10 != 9
     arrivals = [generator.arrival() for _ in range(BATCH)]
-    with Judge(program) as judge:
-        judge.configure(world.table)
-        for group, states in enumerate(oracle.planes):
-            judge.planes(group, states)
-        judge.macs(NODES, READING_TTL)
+    with Classifier(program) as classifier:
+        classifier.configure(world.table)
+        for group, states in enumerate(oracle.bitmaps):
+            classifier.bitmaps(group, states)
+        classifier.macs(NODES, READING_TTL)
         for group, (owners, following) in enumerate(oracle.routes):
-            judge.routes(group, owners, following)
-        judge.lease(oracle.open)
-        answers = judge.judge(arrivals)
+            classifier.routes(group, owners, following)
+        classifier.lease(oracle.open)
+        answers = classifier.classify(arrivals)
     for arrival, told in zip(arrivals, answers, strict=True):
-        expected = oracle.judge(arrival)
+        expected = oracle.classify(arrival)
         tally.reasons[expected.reason or "not-vip"] += 1
         tally.buckets.add((expected.group, expected.bucket))
         if expected != told:
@@ -125,10 +125,10 @@ def main() -> int:
     parser.add_argument("--packets", type=int, default=10_000_000)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--processes", type=int, default=2)
-    parser.add_argument("--kind", type=Kind, default=Kind.JUDGE, choices=[Kind.JUDGE, Kind.JUDGE_MEMORY])
+    parser.add_argument("--kind", type=Kind, default=Kind.CLASSIFIER, choices=[Kind.CLASSIFIER, Kind.CLASSIFIER_MEMORY])
     chosen = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        program = Path(folder) / "judge"  # a copy: others may build while this runs
+        program = Path(folder) / "classifier"  # a copy: others may build while this runs
         shutil.copy(build(chosen.kind), program)
         tally = campaign(program, chosen.packets, seed=chosen.seed, processes=chosen.processes, chatty=True)
     print(report(tally))

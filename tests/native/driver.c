@@ -2,7 +2,7 @@
 // Reads commands from standard input and writes the filter's answers to standard output. Each command begins with a
 // letter:
 //   T struct farm_table          a new table; fragments and sessions are forgotten
-//   P group, struct farm_planes  the planes of a group
+//   P group, struct farm_bitmaps  the bitmaps of a group
 //   R group, struct farm_routes  the routes of a group
 //   M struct farm_macs           where the nodes are
 //   L jiffies, deadline          what time it is, and when the lease ends (64 bits each)
@@ -27,13 +27,13 @@ static void read_table(struct node *node)
 	node_configure(node, &table);
 }
 
-static void read_planes(struct node *node)
+static void read_bitmaps(struct node *node)
 {
 	__u32 group;
 
 	get(&group, sizeof(group));
-	require(group < FARM_GROUPS, "a group has planes");
-	get(&node->planes[group], sizeof(*node->planes));
+	require(group < FARM_GROUPS, "a group has bitmaps");
+	get(&node->bitmaps[group], sizeof(*node->bitmaps));
 }
 
 static void read_routes(struct node *node)
@@ -51,7 +51,7 @@ static void read_lease(struct node *node)
 	get(node->lease, sizeof(*node->lease));
 }
 
-static void judge_all(struct node *node)
+static void classify_all(struct node *node)
 {
 	static __u8 frame[LONGEST_FRAME + TAILROOM];
 	__u32 size[2], length;
@@ -70,7 +70,7 @@ static void judge_all(struct node *node)
 		memcpy(frame, from + sizeof(request), request.bytes);
 		from += sizeof(request) + request.bytes;
 		require(from <= in + size[1], "a batch is whole");
-		reply = node_judge(node, &request, frame);
+		reply = node_classify(node, &request, frame);
 		memcpy(to, &reply, sizeof(reply));
 		memcpy(to + sizeof(reply), frame, reply.bytes);
 		to += sizeof(reply) + reply.bytes;
@@ -92,7 +92,7 @@ int main(void)
 		if (command == 'T')
 			read_table(node);
 		else if (command == 'P')
-			read_planes(node);
+			read_bitmaps(node);
 		else if (command == 'R')
 			read_routes(node);
 		else if (command == 'M')
@@ -102,7 +102,7 @@ int main(void)
 		else if (command == 'C')
 			node_forget(node);
 		else if (command == 'J')
-			judge_all(node);
+			classify_all(node);
 		else
 			require(0, "a command is known");
 	}

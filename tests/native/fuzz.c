@@ -34,8 +34,8 @@ static struct farm {
 	const struct farm_table *table;
 } farms[VARIANTS];
 
-static struct farm_planes splits[SPLITS][NODES][FARM_GROUPS];
-static struct farm_planes directed_splits[SPLITS][NODES][FARM_GROUPS]; // the same in delivery `directed`
+static struct farm_bitmaps splits[SPLITS][NODES][FARM_GROUPS];
+static struct farm_bitmaps directed_splits[SPLITS][NODES][FARM_GROUPS]; // the same in delivery `directed`
 static struct farm_routes routes[SPLITS][NODES][FARM_GROUPS];
 static struct farm_macs macs; // the nodes' addresses; that of the last node is not known
 static unsigned int farm_count;
@@ -86,7 +86,7 @@ static struct node *make_node(const struct farm_table *table, uint8_t state, uin
 	node_configure(node, table);
 	node->jiffies = 1000;
 	*node->lease = lease;
-	memset(node->planes, state, sizeof(*node->planes) * FARM_GROUPS);
+	memset(node->bitmaps, state, sizeof(*node->bitmaps) * FARM_GROUPS);
 	return node;
 }
 
@@ -108,9 +108,9 @@ int LLVMFuzzerInitialize(int *argc, char ***argv)
 		farms[i].closed = make_node(&variants[i], FARM_OWN, 1000);
 		for (int k = 0; k < NODES; k++) {
 			farms[i].nodes[k] = make_node(&variants[i], 0, 1001);
-			free(farms[i].nodes[k]->planes); // it has a share instead
+			free(farms[i].nodes[k]->bitmaps); // it has a share instead
 			free(farms[i].nodes[k]->routes);
-			farms[i].nodes[k]->planes = splits[0][k];
+			farms[i].nodes[k]->bitmaps = splits[0][k];
 			farms[i].nodes[k]->routes = routes[0][k];
 			farms[i].nodes[k]->tables[farms[i].nodes[k]->active->generation].node = k;
 			*farms[i].nodes[k]->macs = macs;
@@ -206,13 +206,13 @@ static void check_frame(const struct reply *reply, const struct request *request
 	}
 }
 
-static struct reply judge(struct node *node, const struct request *request, const uint8_t *frame)
+static struct reply classify(struct node *node, const struct request *request, const uint8_t *frame)
 {
 	static uint8_t out[LONGEST_FRAME + TAILROOM];
 	struct reply reply;
 
 	memcpy(out, frame, request->bytes);
-	reply = node_judge(node, request, out);
+	reply = node_classify(node, request, out);
 	check_frame(&reply, request, frame, out, &node->tables[node->active->generation]);
 	return reply;
 }
@@ -226,15 +226,15 @@ static void check_farm(struct farm *farm, int settled, struct request request, c
 	int answers = 0;
 
 	request.socket = none;
-	own = judge(farm->all_own, &request, frame);
-	fresh = judge(farm->all_fresh, &request, frame);
-	closed = judge(farm->closed, &request, frame);
+	own = classify(farm->all_own, &request, frame);
+	fresh = classify(farm->all_fresh, &request, frame);
+	closed = classify(farm->closed, &request, frame);
 	require((own.reason == FARM_NOT_VIP) == (closed.reason == FARM_NOT_VIP),
 		"the lease does not say what a VIP is");
 	require(!served(closed), "nothing is served after the lease");
 	for (int k = 0; k < NODES; k++) {
 		request.socket = k == socket_at ? script : none;
-		answers += served(judge(farm->nodes[k], &request, frame));
+		answers += served(classify(farm->nodes[k], &request, frame));
 	}
 	if (farm->table->directed && own.verdict == VERDICT_TX &&
 	    !memcmp(frame, farm->table->interfaces[0].mac, ETH_ALEN)) {
@@ -255,12 +255,12 @@ static void check_farm(struct farm *farm, int settled, struct request request, c
 // A node that looks for listeners decides as one that does not, or leaves the client to other nodes.
 static void check_guard(struct farm *farm, const struct request *request, const uint8_t *frame)
 {
-	struct reply plain = judge(farm->all_own, request, frame), guarded;
+	struct reply plain = classify(farm->all_own, request, frame), guarded;
 
 	for (int listened = 0; listened < 2; listened++) {
 		for (int bits = FARM_GUARD_WATCH; bits < 8; bits += 2) {
 			guard(bits, listened);
-			guarded = judge(farm->all_own, request, frame);
+			guarded = classify(farm->all_own, request, frame);
 			require(guarded.reason == plain.reason ||
 				    (listened && bits & FARM_GUARD_HOLD && guarded.reason == FARM_DROP_NO_LISTENER),
 				"only where somebody has listened is a client left to others");
@@ -273,7 +273,7 @@ static void check_guard(struct farm *farm, const struct request *request, const 
 static void check_replay(struct farm *farm, struct node *node, const uint8_t *head, int directed)
 {
 	struct replay replay = {.place = head[4] | head[5] << 8, .ifindex = head[2] & 1 ? 99 : IFINDEX};
-	const uint8_t state = node->planes[replay.place / FARM_BUCKETS].state[replay.place % FARM_BUCKETS];
+	const uint8_t state = node->bitmaps[replay.place / FARM_BUCKETS].state[replay.place % FARM_BUCKETS];
 	const int open = *node->lease > node->jiffies;
 	int done;
 
@@ -316,7 +316,7 @@ static void run_frames(struct farm *farm, const uint8_t *head, const uint8_t *da
 	node_forget(farm->closed);
 	for (int k = 0; k < NODES; k++) {
 		node_forget(farm->nodes[k]);
-		farm->nodes[k]->planes = farm->table->directed ? directed_splits[split][k] : splits[split][k];
+		farm->nodes[k]->bitmaps = farm->table->directed ? directed_splits[split][k] : splits[split][k];
 		farm->nodes[k]->routes = routes[split][k];
 	}
 	for (int i = 0; i < MAX_FRAMES && size > 2; i++) {

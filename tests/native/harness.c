@@ -26,7 +26,7 @@ static struct {
 // The filter's variables are those of the node that it runs on.
 #define farm_in_use	 (*running.node->active)
 #define farm_generations running.node->tables
-#define farm_groups	 running.node->planes
+#define farm_groups	 running.node->bitmaps
 #define farm_targets	 running.node->routes
 #define farm_neighbours	 (*running.node->macs)
 #define farm_deadline	 (*running.node->lease)
@@ -79,7 +79,7 @@ struct node *node_new(void)
 
 	node->active = new_block(sizeof(*node->active));
 	node->tables = new_block(sizeof(*node->tables) * FARM_GENERATIONS);
-	node->planes = new_block(sizeof(*node->planes) * FARM_GROUPS);
+	node->bitmaps = new_block(sizeof(*node->bitmaps) * FARM_GROUPS);
 	node->routes = new_block(sizeof(*node->routes) * FARM_GROUPS);
 	node->macs = new_block(sizeof(*node->macs));
 	node->lease = new_block(sizeof(*node->lease));
@@ -413,7 +413,7 @@ static void check_twin(struct node *node, const struct request *request, const _
 	free((void *)ctx.data);
 }
 
-// The same frame behind an empty first buffer: it is dropped if the filter would have judged a client by it.
+// The same frame behind an empty first buffer: it is dropped if the filter would have classified a client by it.
 static void check_hidden(struct node *node, const struct request *request, const __u8 *frame, const struct reply *reply)
 {
 	struct xdp_md ctx = {.data = (__u64)frame, .data_end = (__u64)frame, .ingress_ifindex = request->ifindex};
@@ -433,7 +433,7 @@ static void check_hidden(struct node *node, const struct request *request, const
 		"hidden headers stop nothing that is not for a VIP");
 }
 
-struct reply node_judge(struct node *node, const struct request *request, __u8 *frame)
+struct reply node_classify(struct node *node, const struct request *request, __u8 *frame)
 {
 	struct reply reply = {};
 	struct xdp_md ctx;

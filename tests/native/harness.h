@@ -39,7 +39,7 @@ struct reply {
 	__u8 verdict; // enum xdp_action
 	__u8 reason;  // enum farm_reason
 	__u16 rule;
-	__u16 group;  // whose planes were asked last; NO_BUCKET: none were
+	__u16 group;  // whose bitmaps were asked last; NO_BUCKET: none were
 	__u16 bucket; // for which bucket
 	__u16 bytes;  // of the frame that left
 	__u16 unused;
@@ -60,9 +60,9 @@ enum memory_slots {
 
 struct node {
 	struct farm_active *active;
-	struct farm_table *tables;  // FARM_GENERATIONS
-	struct farm_planes *planes; // FARM_GROUPS
-	struct farm_routes *routes; // FARM_GROUPS
+	struct farm_table *tables;    // FARM_GENERATIONS
+	struct farm_bitmaps *bitmaps; // FARM_GROUPS
+	struct farm_routes *routes;   // FARM_GROUPS
 	struct farm_macs *macs;
 	__u64 *lease;
 	__u64 lease_ns;
@@ -93,9 +93,9 @@ int node_replay(struct node *node, struct replay *replay);
 void node_configure(struct node *node, const struct farm_table *table);
 void node_forget(struct node *node);
 
-// Judges a frame by the attached program and by its twin, which must agree. `frame` has LONGEST_FRAME + TAILROOM
+// Classifies a frame by the attached program and by its twin, which must agree. `frame` has LONGEST_FRAME + TAILROOM
 // bytes and is replaced by what left. Ends the process if the filter breaks a rule of the kernel's.
-struct reply node_judge(struct node *node, const struct request *request, __u8 *frame);
+struct reply node_classify(struct node *node, const struct request *request, __u8 *frame);
 
 // Runs the lease program; its return value.
 int node_renew(struct node *node, struct farm_lease_call *call);

@@ -11,7 +11,7 @@ import sys
 
 from tests.native.build import Kind, Mutant, build
 from tests.native.campaign import BATCH, run_batch
-from tests.native.judge import SanitizerError
+from tests.native.classifier import SanitizerError
 
 MUTANTS = (
     Mutant("a SYN cookie or handshake is off by one", "sockets.h", "request->snt_isn + 1", "request->snt_isn"),
@@ -100,7 +100,7 @@ FIRST_SEED = 7
 
 def packets_to_find(mutant: Mutant, most: int) -> int | None:
     """How many packets were compared until the mistake showed, in batches; None: `most` did not show it."""
-    program = build(Kind.JUDGE, mutant)
+    program = build(Kind.CLASSIFIER, mutant)
     for batch in range(most // BATCH):
         try:
             if run_batch(program, FIRST_SEED, batch).differences:

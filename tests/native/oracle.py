@@ -113,12 +113,12 @@ def drop(reason: Reason = Reason.DROP_MALFORMED, rule: int = 0) -> NoReturn:
 
 
 class Oracle:
-    """One node. Its planes and lease are written by whoever asks; it remembers first fragments."""
+    """One node. Its bitmaps and lease are written by whoever asks; it remembers first fragments."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.vips, self.rules, self.portless = _rulebook(world)
-        self.planes: list[bytes] = [bytes(4096)] * 16
+        self.bitmaps: list[bytes] = [bytes(4096)] * 16
         self.routes: list[tuple[bytes, bytes]] = [(bytes([NOBODY]) * 4096,) * 2] * 16
         """Delivery `directed`, by group: the owner of every bucket, and whom to ask after us."""
         self.open = True
@@ -136,7 +136,7 @@ class Oracle:
         self._firsts.clear()
         self._sessions.clear()
 
-    def judge(self, arrival: Arrival) -> Told:
+    def classify(self, arrival: Arrival) -> Told:
         """The fate of a frame."""
         self._asked = (NO_BUCKET, NO_BUCKET)
         frame = arrival.frame
@@ -227,7 +227,7 @@ class Oracle:
     def _state(self, group: int, client: bytes, extra: int = 0) -> int:
         bucket = hashed(self.world.key, client, extra)
         self._asked = group, bucket
-        return self.planes[group][bucket]
+        return self.bitmaps[group][bucket]
 
     def _arp(self, arrival: Arrival, at: int) -> Outcome:
         """RFC 826 and RFC 5227."""

@@ -11,11 +11,11 @@ from dataclasses import replace
 import pytest
 
 from farmd.config.farm.values import Delivery
-from farmd.filter.planes import KernelPlanes
+from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.reasons import Verdict
 from farmd.filter.routes import KernelRoutes
+from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.nodes import NodeId
-from farmd.model.planes import CLOSED, Planes
 from tests.native.campaign import DIRECTED_STATES, STATES, TAKERS, by_group
 from tests.native.oracle import FORMER, FRESH, HELD, OWN, Oracle
 from tests.native.packets import Generator
@@ -33,17 +33,17 @@ def rig() -> Iterator[Rig]:
         yield made
 
 
-def planes_of(states: bytes) -> Planes:
+def bitmaps_of(states: bytes) -> Bitmaps:
     """States of buckets as bit sets."""
     own, held, fresh = (sum(1 << n for n, state in enumerate(states) if state & bit) for bit in (OWN, HELD, FRESH))
-    return Planes(own=own, held=held, fresh=fresh)
+    return Bitmaps(own=own, held=held, fresh=fresh)
 
 
 @pytest.mark.parametrize("farm", range(len(WORLDS)))
 def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
     world, rng = WORLDS[farm], random.Random(farm)
     oracle, generator = Oracle(world), Generator(world, f"kernel {farm}")
-    oracle.planes = by_group(rng, DIRECTED_STATES if world.sends_on else STATES)
+    oracle.bitmaps = by_group(rng, DIRECTED_STATES if world.sends_on else STATES)
     oracle.routes = list(zip(by_group(rng, TAKERS), by_group(rng, TAKERS), strict=True))
     config = replace(
         rig.config,
@@ -57,13 +57,13 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
     )
     rig.run(rig.filter.configure, config, world.key, [rig.facts])
     oracle.notes = False
-    with closing(KernelPlanes(rig.pin_dir)) as control:
+    with closing(KernelBitmaps(rig.pin_dir)) as control:
         if world.sends_on:
             control.send_on()
-        for group, states in enumerate(oracle.planes):
+        for group, states in enumerate(oracle.bitmaps):
             control.write(group, CLOSED)
-            control.write(group, planes_of(bytes(OWN if state & FORMER else 0 for state in states)))
-            control.write(group, planes_of(states))
+            control.write(group, bitmaps_of(bytes(OWN if state & FORMER else 0 for state in states)))
+            control.write(group, bitmaps_of(states))
     with closing(KernelRoutes(rig.pin_dir)) as routes:
         for group, (owners, following) in enumerate(oracle.routes):
             routes.write(group, owners, following)
@@ -73,7 +73,7 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
         arrival = generator.arrival()._replace(
             ifindex=2, socket=None, room=True
         )  # sockets: tests/packet/test_sockets.py
-        expected, told = oracle.judge(arrival), rig.run(rig.filter.probe, arrival.frame)
+        expected, told = oracle.classify(arrival), rig.run(rig.filter.probe, arrival.frame)
         assert (told.verdict, told.reason, told.rule) == (expected.verdict, expected.reason, expected.rule), arrival
         assert expected.verdict is Verdict.DROP or told.frame == expected.frame, arrival
         assert rig.probe_at_tc(arrival.frame) in (told, None), arrival

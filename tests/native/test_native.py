@@ -11,8 +11,8 @@ import pytest
 from farmd.model.rules import MAX_GROUPS
 from tests.native.build import ROOT, Kind, build
 from tests.native.campaign import campaign, report
+from tests.native.classifier import Classifier
 from tests.native.fuzz import coverage, fuzz, lines_covered
-from tests.native.judge import Judge
 from tests.native.mutants import MUTANTS
 from tests.native.oracle import OWN, Oracle
 from tests.native.packets import Generator
@@ -24,7 +24,7 @@ LINES_COVERED = 95.0
 
 
 def test_the_filter_agrees_with_its_oracle() -> None:
-    tally = campaign(build(Kind.JUDGE), 30_000, seed=2)
+    tally = campaign(build(Kind.CLASSIFIER), 30_000, seed=2)
 
     assert not tally.differences, report(tally)
     assert len(tally.reasons) == 28, report(tally)  # every reason there is, and none
@@ -38,7 +38,7 @@ def test_every_mutant_can_still_be_made() -> None:
 
 
 def test_no_decision_depends_on_what_was_never_written() -> None:
-    tally = campaign(build(Kind.JUDGE_MEMORY), 7_500, seed=3)
+    tally = campaign(build(Kind.CLASSIFIER_MEMORY), 7_500, seed=3)
 
     assert not tally.differences, report(tally)
 
@@ -57,18 +57,18 @@ def test_the_oracle_notices(farm: int) -> None:
     """A filter with one other bucket, and one that thinks the lease is over, would be found out."""
     world = WORLDS[farm]
     oracle, generator = Oracle(world), Generator(world, "notices")
-    oracle.planes = [bytes([OWN]) * 4096] * MAX_GROUPS
+    oracle.bitmaps = [bytes([OWN]) * 4096] * MAX_GROUPS
     arrivals = [generator.arrival() for _ in range(500)]
-    with Judge(build(Kind.JUDGE)) as judge:
-        judge.configure(world.table)
-        judge.macs(NODES)
-        judge.lease(True)
+    with Classifier(build(Kind.CLASSIFIER)) as classifier:
+        classifier.configure(world.table)
+        classifier.macs(NODES)
+        classifier.lease(True)
         for group in range(MAX_GROUPS):
-            judge.planes(group, bytes([OWN]) * 4095 + bytes(1))
-        told = judge.judge(arrivals)
-        judge.lease(False)
-        closed = judge.judge(arrivals)
-    expected = [oracle.judge(arrival) for arrival in arrivals]
+            classifier.bitmaps(group, bytes([OWN]) * 4095 + bytes(1))
+        told = classifier.classify(arrivals)
+        classifier.lease(False)
+        closed = classifier.classify(arrivals)
+    expected = [oracle.classify(arrival) for arrival in arrivals]
     assert {each for each, other in zip(expected, told, strict=True) if each != other} == {
         each for each in expected if each.bucket == 4095
     }

@@ -46,7 +46,7 @@ class World:
 
     @property
     def sends_on(self) -> bool:
-        """Whether the filter's planes say so."""
+        """Whether the filter's bitmaps say so."""
         return self.directed or self.was_directed
 
     @cached_property

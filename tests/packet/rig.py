@@ -14,13 +14,13 @@ from typing import TypeVar
 from farmd.base.clock import boot_ns
 from farmd.config.farm.values import AttachMode, FarmConfig
 from farmd.filter import ingress, links
+from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.control import TC_OBJECT, Filter, Probe, purge
 from farmd.filter.kernel import Program, load, xdp_presence
-from farmd.filter.planes import KernelPlanes
 from farmd.filter.reasons import REASONS, VERDICTS, Reason
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.interfaces import InterfaceFacts
-from farmd.model.planes import Planes
 from farmd.model.rules import Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.unit import farms
@@ -64,7 +64,7 @@ class Rig:
         self.config = replace(config(self.pin_dir), attach_mode=mode)
         self.facts = self.interface_facts("eth0")
         self.filter = self.attach()
-        self.control = KernelPlanes(self.pin_dir)
+        self.control = KernelBitmaps(self.pin_dir)
         self.attached = Program.get(self.pin_dir / "filter")
         self._twin_at_tc: Program | None = None
         self.reset()
@@ -112,15 +112,15 @@ class Rig:
 
     def state(self, name: str, *, buckets: int = ALL_BUCKETS, groups: tuple[int, ...] = (0, 1)) -> None:
         """Put `buckets` into one of `STATES`, and all others into none."""
-        planes = {
-            "own": Planes(own=buckets),
-            "own+fresh": Planes(own=buckets, fresh=buckets),
-            "own+fresh+bereft": Planes(own=buckets, fresh=buckets, bereft=buckets),
-            "held": Planes(held=buckets),
-            "none": Planes(),
+        bitmaps = {
+            "own": Bitmaps(own=buckets),
+            "own+fresh": Bitmaps(own=buckets, fresh=buckets),
+            "own+fresh+bereft": Bitmaps(own=buckets, fresh=buckets, bereft=buckets),
+            "held": Bitmaps(held=buckets),
+            "none": Bitmaps(),
         }[name]
         for group in (0, 1):
-            self.control.write(group, planes if group in groups else Planes())
+            self.control.write(group, bitmaps if group in groups else Bitmaps())
 
     def counted(self, rule: int, reason: str) -> int:
         """How many packets were counted so."""
@@ -145,7 +145,7 @@ class Rig:
         run = self.run(self._twin_at_tc.run_xdp, frame, self.facts.ifindex, at_tc=True)
         return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
 
-    def judge(self, frame: bytes) -> Probe:
+    def classify(self, frame: bytes) -> Probe:
         """What the filter does with a frame; proves that both twins and the XDP program agree, and that it counts."""
         told = self.run(self.filter.probe, frame)
         assert self.probe_at_tc(frame) in (told, None)
@@ -160,7 +160,7 @@ class Rig:
 
 
 def bucket_bit(client: str, port: int = 0) -> int:
-    """The plane with just the bucket of this client (and port, for client-ip-port), by the oracle in pure Python."""
+    """The bitmap with just the bucket of this client (and port, for client-ip-port), by the oracle in pure Python."""
     affinity = Affinity.CLIENT_IP_PORT if port else Affinity.CLIENT_IP
     return 1 << bucket_of(KEY, affinity, ip_address(client), port)
 
@@ -178,7 +178,7 @@ def with_mac(frame: bytes, *, destination: str | None = None, source: str | None
 
 def expect(rig: Rig, frame: bytes, reason: str | None, rule: int = 0) -> None:
     """Assert reason, rule and verdict, and the frame: readdressed to the node if accepted, else untouched."""
-    told = rig.judge(frame)
+    told = rig.classify(frame)
     assert (told.reason, told.rule) == (Reason(reason) if reason else None, rule)
     if reason is None:
         assert (told.verdict, told.frame) == ("pass", frame)

@@ -33,9 +33,9 @@ from farmd.findings.catalogue.interfaces import (
     XDP_TAKEN,
 )
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
 from tests.packet.test_decision import packet
@@ -135,9 +135,9 @@ def test_native_mode_in_farm_toml_fails_where_the_driver_cannot(rig: Rig) -> Non
 
 
 def test_a_restart_keeps_everything(fresh: Rig) -> None:
-    planes = Planes(own=0b1110, held=0b1, fresh=0b100)
-    fresh.judge(packet("syn", 4))
-    fresh.control.write(1, planes)
+    bitmaps = Bitmaps(own=0b1110, held=0b1, fresh=0b100)
+    fresh.classify(packet("syn", 4))
+    fresh.control.write(1, bitmaps)
     counters = fresh.filter.counters()
 
     again = fresh.attach()
@@ -145,7 +145,7 @@ def test_a_restart_keeps_everything(fresh: Rig) -> None:
     (one,) = again.attachments
     assert (one.reattached, again.fresh_maps) == (True, False)
     assert one.reason.endswith("virtual MAC would be lost; it was attached already")
-    assert fresh.control.read(1) == planes
+    assert fresh.control.read(1) == bitmaps
     assert fresh.control.lease_left_ns() > 0
     assert again.counters() == counters
     assert fresh.program_on(fresh.facts.ifindex) == again._loaded.programs["farm_filter_tc"].identity()[0]

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Delivery `directed`: what a node does with frames that are another's. Node 0 judges; node 1 owns, nodes 2, 3 hold."""
+"""Delivery `directed`: what a node does with frames that are another's. Node 0 classifies; node 1 owns, nodes 2, 3
+hold."""
 
 from __future__ import annotations
 
@@ -19,8 +20,8 @@ from farmd.base.clock import boot_ns
 from farmd.config.farm.values import Delivery
 from farmd.filter import tables
 from farmd.filter._libbpf import lib
+from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.guard import KernelGuard
-from farmd.filter.planes import KernelPlanes
 from farmd.filter.routes import KernelRoutes
 from farmd.filter.syns import KernelSyns
 from farmd.host.frames import neighbour
@@ -77,9 +78,9 @@ udp      accept-own  accept-fresh-new    sent-to-previous   sent-to-previous
 
 
 class DirectedRig:
-    """A rig in a directed farm; `rig.judge` as ever."""
+    """A rig in a directed farm; `rig.classify` as ever."""
 
-    def __init__(self, rig: Rig, routes: KernelRoutes, sending: KernelPlanes) -> None:
+    def __init__(self, rig: Rig, routes: KernelRoutes, sending: KernelBitmaps) -> None:
         self.rig, self.routes = rig, routes
         self.control, rig.control = rig.control, sending
         rig.hold_lease()
@@ -105,15 +106,15 @@ class DirectedRig:
 
 
 @pytest.fixture(scope="module")
-def opened(loaded: Rig) -> Iterator[tuple[KernelRoutes, KernelPlanes]]:
+def opened(loaded: Rig) -> Iterator[tuple[KernelRoutes, KernelBitmaps]]:
     """Once for all tests: `send_on` rewrites every group, which takes longer than most tests."""
-    with closing(KernelRoutes(loaded.pin_dir)) as routes, closing(KernelPlanes(loaded.pin_dir)) as sending:
+    with closing(KernelRoutes(loaded.pin_dir)) as routes, closing(KernelBitmaps(loaded.pin_dir)) as sending:
         sending.send_on()
         yield routes, sending
 
 
 @pytest.fixture
-def directed(loaded: Rig, opened: tuple[KernelRoutes, KernelPlanes]) -> Iterator[DirectedRig]:
+def directed(loaded: Rig, opened: tuple[KernelRoutes, KernelBitmaps]) -> Iterator[DirectedRig]:
     made = DirectedRig(loaded, *opened)
     yield made
     made.close()
@@ -151,7 +152,7 @@ BOTH_WAYS = pytest.mark.parametrize("sent_on", [forwarded, marked])
 
 def expect_sent(rig: Rig, frame: bytes, reason: str, rule: int, hop: int = 1) -> None:
     """The frame leaves for the owner or the holder, from our address and with its trail, and otherwise untouched."""
-    told = rig.judge(frame)
+    told = rig.classify(frame)
     node, trail = (OWNER, hop) if reason == "sent-to-owner" else (HOLDER, hop | SEARCH)
     assert (told.verdict, told.reason, told.rule) == ("tx", reason, rule)
     assert told.frame == mac_bytes(MACS[node]) + forwarded(frame, trail, NODE_MAC)[6:]
@@ -161,7 +162,7 @@ def expect(rig: Rig, frame: bytes, reason: str, rule: int, hop: int = 1) -> None
     if reason.startswith("sent-"):
         expect_sent(rig, frame, reason, rule, hop)
         return
-    told = rig.judge(frame)
+    told = rig.classify(frame)
     assert (told.reason, told.rule) == (reason, rule)
     if reason.startswith("accept-"):
         assert (told.verdict, told.frame) == ("pass", with_mac(frame, destination=NODE_MAC))
@@ -240,7 +241,7 @@ def test_an_older_node_gets_a_marked_address_and_the_same_packet(directed: Direc
     directed.rig.state("none")
     frame = packet("data", version)
     for came, node, trail in ((frame, OWNER, 1), (forwarded(frame, 2 | SEARCH), HOLDER, 3 | SEARCH)):
-        assert directed.rig.judge(came).frame == mac_bytes(MACS[node]) + marked(came, trail, 0)[6:]
+        assert directed.rig.classify(came).frame == mac_bytes(MACS[node]) + marked(came, trail, 0)[6:]
 
 
 @pytest.mark.parametrize(("in_ttl", "in_address"), [(1 | SEARCH, 3), (3 | SEARCH, 1)])
@@ -372,7 +373,7 @@ def test_a_settled_farm_of_another_delivery_sends_nothing_on(rig: Rig) -> None:
     with_routes.write(0, bytes([OWNER]) * BUCKETS, NO_OWNERS)
     with_routes.write_mac(0, OWNER, mac_bytes(MACS[OWNER]))
     rig.state("none")
-    told = rig.judge(packet("syn", 4))
+    told = rig.classify(packet("syn", 4))
     assert (told.verdict, told.reason) == ("drop", "drop-not-owner")
     with_routes.write_mac(0, OWNER, bytes(6))
     with_routes.close()
@@ -386,14 +387,14 @@ class TestNeighbours:
 
     @pytest.mark.parametrize("tags", [None, Dot1Q(vlan=5)], ids=["plain", "VLAN"])
     def test_arp_names_the_nodes_own_mac(self, directed: DirectedRig, tags: Packet | None) -> None:
-        told = directed.rig.judge(arp(tags=tags))
+        told = directed.rig.classify(arp(tags=tags))
         ether = Ether(dst=CLIENT_MAC, src=NODE_MAC)
         reply = ARP(op=2, hwsrc=NODE_MAC, psrc=VIP4, hwdst=CLIENT_MAC, pdst=CLIENT4)
         assert (told.verdict, told.reason) == ("tx", "arp-answered")
         assert told.frame == bytes(ether / tags / reply if tags else ether / reply)
 
     def test_nd_names_the_nodes_own_mac(self, directed: DirectedRig) -> None:
-        told = directed.rig.judge(solicitation())
+        told = directed.rig.classify(solicitation())
         answer = IPv6(src=VIP6, dst=CLIENT6, hlim=255) / ICMPv6ND_NA(tgt=VIP6, R=0, S=1, O=1)
         assert (told.verdict, told.reason) == ("tx", "nd-answered")
         frame = Ether(dst=CLIENT_MAC, src=NODE_MAC) / answer / ICMPv6NDOptDstLLAddr(lladdr=NODE_MAC)
@@ -408,10 +409,10 @@ class TestNeighbours:
         directed.rig.state("none")
         ether = Ether(dst=CLIENT_MAC, src=NODE_MAC)
         reply = ARP(op=2, hwsrc=MACS[OWNER], psrc=VIP4, hwdst=CLIENT_MAC, pdst=CLIENT4)
-        assert directed.rig.judge(arp(to=NODE_MAC)).frame == bytes(ether / reply)
+        assert directed.rig.classify(arp(to=NODE_MAC)).frame == bytes(ether / reply)
         answer = IPv6(src=VIP6, dst=CLIENT6, hlim=255) / ICMPv6ND_NA(tgt=VIP6, R=0, S=1, O=1)
         for options in (None, ICMPv6NDOptSrcLLAddr(lladdr=CLIENT_MAC)):
-            told = directed.rig.judge(with_mac(solicitation(to=VIP6, options=options), destination=NODE_MAC))
+            told = directed.rig.classify(with_mac(solicitation(to=VIP6, options=options), destination=NODE_MAC))
             assert told.frame == bytes(ether / answer / ICMPv6NDOptDstLLAddr(lladdr=MACS[OWNER]))
 
     def test_a_node_that_cannot_know_the_owners_mac_stays_silent(self, directed: DirectedRig) -> None:
@@ -428,17 +429,17 @@ class TestNeighbours:
             expect(rig, question, "drop-lease-over", 0)
 
     def test_an_answer_goes_to_who_asked_and_not_to_who_sent_on(self, directed: DirectedRig) -> None:
-        told = directed.rig.judge(marked(arp(to=NODE_MAC), 1))
+        told = directed.rig.classify(marked(arp(to=NODE_MAC), 1))
         assert (told.reason, told.frame[:6]) == ("arp-answered", mac_bytes(CLIENT_MAC))
-        told = directed.rig.judge(marked(with_mac(solicitation(to=VIP6), destination=NODE_MAC), 1))
+        told = directed.rig.classify(marked(with_mac(solicitation(to=VIP6), destination=NODE_MAC), 1))
         assert (told.reason, told.frame[:6]) == ("nd-answered", mac_bytes(CLIENT_MAC))
 
     def test_another_node_may_announce_a_vip_and_nobody_else(self, directed: DirectedRig) -> None:
-        told = directed.rig.judge(neighbour.arp_announcement(mac_bytes(MACS[OWNER]), IPv4Address(VIP4)))
+        told = directed.rig.classify(neighbour.arp_announcement(mac_bytes(MACS[OWNER]), IPv4Address(VIP4)))
         assert (told.verdict, told.reason) == ("drop", "arp-announced")
-        told = directed.rig.judge(neighbour.arp_announcement(mac_bytes(CLIENT_MAC), IPv4Address(VIP4)))
+        told = directed.rig.classify(neighbour.arp_announcement(mac_bytes(CLIENT_MAC), IPv4Address(VIP4)))
         assert (told.verdict, told.reason) == ("pass", "accept-claim")
-        assert directed.rig.judge(neighbour.advertisement(mac_bytes(MACS[OWNER]), IPv6Address(VIP6))).reason is None
+        assert directed.rig.classify(neighbour.advertisement(mac_bytes(MACS[OWNER]), IPv6Address(VIP6))).reason is None
 
     def test_announcements_are_what_scapy_would_make(self) -> None:
         mac = mac_bytes(MACS[OWNER])
@@ -494,10 +495,10 @@ def test_each_bucket_has_its_own_taker(directed: DirectedRig) -> None:
     expect_sent(directed.rig, packet("syn", 4), "sent-to-owner", 1)
     owners[mine] = HOLDER
     directed.routes.write(0, bytes(owners), NO_OWNERS)
-    assert directed.rig.judge(packet("syn", 4)).frame[:6] == mac_bytes(MACS[HOLDER])
+    assert directed.rig.classify(packet("syn", 4)).frame[:6] == mac_bytes(MACS[HOLDER])
 
 
-def test_the_planes_of_a_directed_farm_are_read_back(directed: DirectedRig) -> None:
+def test_the_bitmaps_of_a_directed_farm_are_read_back(directed: DirectedRig) -> None:
     for state in STATES:
         directed.rig.state(state, buckets=ALL_BUCKETS >> 7)
         plain = directed.control.read(0)

@@ -187,7 +187,7 @@ class TestFragments:
 
     def test_datagrams_are_told_apart(self, rig: Rig) -> None:
         first = self.pieces(ident=8)[0]
-        rig.judge(first)
+        rig.classify(first)
         other_id = self.pieces(ident=9)[1]
         expect(rig, other_id, "drop-fragment-unknown")
         other_client = bytes(ETHER / IP(src="10.77.0.202", dst=VIP4, id=8, frag=150, proto=6) / Raw(bytes(99)))

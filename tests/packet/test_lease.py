@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.filter.planes import KernelPlanes
+from farmd.filter.bitmaps import KernelBitmaps
 from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from tests.packet.rig import Rig
 from tests.packet.test_decision import packet
@@ -58,7 +58,7 @@ def test_a_long_lease_is_given_nearly_whole(rig: Rig) -> None:
 @pytest.mark.parametrize("deadline", [0, 1])
 def test_zero_and_the_past_close_at_once(rig: Rig, deadline: int) -> None:
     rig.control.renew(deadline)
-    assert rig.judge(FRAME).reason == "drop-lease-over"
+    assert rig.classify(FRAME).reason == "drop-lease-over"
     assert rig.control.lease_left_ns() <= 0
 
 
@@ -71,9 +71,9 @@ def test_a_shorter_lease_replaces_a_longer_one(rig: Rig) -> None:
 def test_it_can_be_renewed_after_it_ended(rig: Rig) -> None:
     rig.control.renew(0)
     rig.hold_lease()
-    assert rig.judge(FRAME).reason == "accept-own"
+    assert rig.classify(FRAME).reason == "accept-own"
 
 
 def test_without_a_filter_there_is_nothing_to_open(tmp_path: Path) -> None:
     with raises_kind(NO_FILTER_PINNED, pin_dir=tmp_path):
-        KernelPlanes(tmp_path)
+        KernelBitmaps(tmp_path)

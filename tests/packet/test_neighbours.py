@@ -79,7 +79,7 @@ def advertisement(to: str = CLIENT6, mac: str = CLIENT_MAC, solicited: int = 1, 
 
 
 def expect_answer(rig: Rig, question: bytes, reason: str, answer: bytes) -> None:
-    told = rig.judge(question)
+    told = rig.classify(question)
     assert (told.verdict, told.reason, told.rule) == ("tx", reason, 0)
     assert Ether(told.frame).show(dump=True) == Ether(answer).show(dump=True)
     assert told.frame == answer
@@ -111,7 +111,7 @@ def test_arp_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, sender: str
     expect(rig, question, "arp-not-owner")
     for state in ("own", "own+fresh"):
         rig.state(state, buckets=bit, groups=(0,))
-        assert rig.judge(question).reason == "arp-answered"
+        assert rig.classify(question).reason == "arp-answered"
 
 
 @pytest.mark.parametrize(("question", "answered"), [(arp(), "arp-answered"), (solicitation(), "nd-answered")])
@@ -120,9 +120,9 @@ def test_every_node_with_a_lease_answers_while_nobody_serves_the_first_group(rig
     with closing(KernelRoutes(rig.pin_dir)) as routes:
         routes.write(0, NO_OWNERS, NO_OWNERS)
         try:
-            assert rig.judge(question).reason == answered
+            assert rig.classify(question).reason == answered
             rig.control.renew(0)
-            assert rig.judge(question).reason == "drop-lease-over"
+            assert rig.classify(question).reason == "drop-lease-over"
         finally:
             routes.write(0, bytes(BUCKETS), bytes(BUCKETS))
 
@@ -223,7 +223,7 @@ def test_nd_is_answered_by_the_owner_of_the_askers_bucket(rig: Rig, source: str,
         rig.state(state, buckets=buckets)
         expect(rig, question, "nd-not-owner")
     rig.state("own", buckets=bit, groups=(0,))
-    assert rig.judge(question).reason == "nd-answered"
+    assert rig.classify(question).reason == "nd-answered"
 
 
 @pytest.mark.parametrize(

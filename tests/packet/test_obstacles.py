@@ -121,14 +121,14 @@ def test_a_filter_in_a_driver_is_proved_by_a_peers_frames(node: Rig, guards, mod
 
     def after_a_peers_frame() -> tuple[bool, list[str]]:
         node.client.run(peer.ask_peers_filters, "eth0", mac_bytes(CLIENT_MAC), [node.facts.mac])
-        assert ear.recv(100)
+        assert capture.recv(100)
         return prove(node, guards, config)
 
     with (
         closing(node.client.run(Proofs)) as peer,
-        node.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(lib.FARM_PROOF_TYPE)) as ear,
+        node.run(socket.socket, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(lib.FARM_PROOF_TYPE)) as capture,
     ):
-        ear.settimeout(20)
+        capture.settimeout(20)
         try:
             assert [after_a_peers_frame() for _ in range(4)] == [(False, [])] * 4
             node.run(node.filter.configure, config, KEY, [replace(node.facts, ifindex=999)])
@@ -155,7 +155,7 @@ def run_with_first_buffer(node: Rig, frame: bytes, first_bytes: int) -> tuple[st
 
 
 @pytest.mark.parametrize("state", ["own", "none"])
-def test_a_frame_is_judged_alike_wherever_its_first_buffer_ends(node: Rig, state: str) -> None:
+def test_a_frame_is_classified_alike_wherever_its_first_buffer_ends(node: Rig, state: str) -> None:
     """Before Linux 6.18 a test cannot choose that place. tests/native has what the filter does there."""
     node.reset()
     node.state(state)
@@ -164,7 +164,7 @@ def test_a_frame_is_judged_alike_wherever_its_first_buffer_ends(node: Rig, state
 
     for frame, verdict in ((syn, "pass"), (question, "tx")):
         whole = bytes(frame).ljust(60, b"\0")
-        expected = (verdict if state == "own" else "drop", node.judge(whole).frame)
+        expected = (verdict if state == "own" else "drop", node.classify(whole).frame)
         for first_bytes in (0, 14, 34, 60) if KERNEL >= (6, 18) else (60,):
             assert run_with_first_buffer(node, whole, first_bytes) == expected
 

@@ -17,8 +17,8 @@ from scapy.layers.l2 import Ether
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.control import OBJECT
 from farmd.filter.kernel import declared_maps
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import BUCKETS
-from farmd.model.planes import Planes
 from farmd.model.rules import Affinity, Protocol, Rule, RuleBook
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT6, CLIENT_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
@@ -43,9 +43,9 @@ def test_the_kernel_uses_the_oracles_bucket(
     bit = 1 << bucket_of(key, affinity, client, port)
     rig.run(rig.filter.configure, rig.config, key, [rig.facts])
 
-    rig.control.write(int(by_port), Planes(own=bit))
+    rig.control.write(int(by_port), Bitmaps(own=bit))
     assert rig.run(rig.filter.probe, frame).reason == "accept-own"
-    rig.control.write(int(by_port), Planes(own=((1 << BUCKETS) - 1) ^ bit))
+    rig.control.write(int(by_port), Bitmaps(own=((1 << BUCKETS) - 1) ^ bit))
     assert rig.run(rig.filter.probe, frame).reason == "drop-not-owner"
 
 
@@ -55,7 +55,7 @@ def test_the_kernel_finds_every_rule_of_a_full_table(rig: Rig) -> None:
     vips, rules = full_farm(random.Random(1))
     rig.configure(vips=vips, rules=rules)
     for group in range(16):
-        rig.control.write(group, Planes(own=(1 << BUCKETS) - 1))
+        rig.control.write(group, Bitmaps(own=(1 << BUCKETS) - 1))
 
     for rule in rules:
         told = rig.run(rig.filter.probe, _frame_for(rule))
@@ -80,7 +80,7 @@ def _frame_for(rule: Rule) -> bytes:
     [
         ("farm_active", "struct farm_active"),
         ("farm_tables", "struct farm_table[FARM_GENERATIONS]"),
-        ("farm_planes", "struct farm_planes[FARM_GROUPS]"),
+        ("farm_planes", "struct farm_bitmaps[FARM_GROUPS]"),
         ("farm_counters", "struct farm_counts"),
         ("farm_fragments", "struct farm_outcome"),
         ("farm_lease", "unsigned long long[2]"),
@@ -94,7 +94,7 @@ def test_both_compilers_lay_structs_out_alike(name: str, values: str) -> None:
 def test_map_sizes() -> None:
     shapes = declared_maps(OBJECT)
     assert ffi.sizeof("struct farm_fragment") == shapes["farm_fragments"].key_size
-    assert ffi.sizeof("struct farm_planes") == BUCKETS == lib.FARM_BUCKETS
+    assert ffi.sizeof("struct farm_bitmaps") == BUCKETS == lib.FARM_BUCKETS
     assert shapes["farm_counters"].max_entries == lib.FARM_RULES + 1 == lib.FARM_COUNTERS
     assert lib.FARM_VIP_SLOTS == (1 << 64 - lib.FARM_VIP_SHIFT) + lib.FARM_PROBES - 1
     assert lib.FARM_RULE_ROOM > lib.FARM_RULES

@@ -21,7 +21,9 @@ pytestmark = pytest.mark.root
 def test_a_probe_passes_in_any_bucket_but_only_under_the_lease(rig: Rig, ip, client, vip, protocol, port) -> None:
     def reason(source=client, source_port=PROBE_PORTS[7]):
         head = (TCP if protocol is Protocol.TCP else UDP)(sport=source_port, dport=port)
-        return rig.judge(bytes(Ether(dst=NODE_MAC, src=CLIENT_MAC) / ip(src=source, dst=vip) / head / bytes(12))).reason
+        return rig.classify(
+            bytes(Ether(dst=NODE_MAC, src=CLIENT_MAC) / ip(src=source, dst=vip) / head / bytes(12))
+        ).reason
 
     rig.state("none")
     ends = ClientConnection(ip_address(client), PROBE_PORTS[7], ip_address(vip), port)

@@ -99,9 +99,9 @@ class Client:
                 end = time.monotonic() + wait_s
         return found
 
-    def replay(self, planes: tuple[int, ...] = ALL) -> int:
+    def replay(self, bitmaps: tuple[int, ...] = ALL) -> int:
         """How many SYNs the stack took."""
-        count, at = self.rig.run(self.syns.replay, planes, self.syns.first(self.since_ns), 100_000)
+        count, at = self.rig.run(self.syns.replay, bitmaps, self.syns.first(self.since_ns), 100_000)
         assert at == 0
         return count
 
@@ -342,7 +342,7 @@ class TestGuard:
         """But not by one client whose own socket is still there: some servers have one for each."""
         guard.watch((5, 6), (5, 6), (5, 6))
         ask = datagram(version, 5200)
-        assert rig.judge(ask).reason == "accept-own", "nobody ever did"
+        assert rig.classify(ask).reason == "accept-own", "nobody ever did"
         with rig.run(udp_server) as server:
             client.send(ask)
             assert server.recv(99) == b"what is the time?"

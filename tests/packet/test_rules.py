@@ -163,7 +163,7 @@ def test_datagrams_of_one_port_spread_by_their_ids(rig: Rig) -> None:
     rig.configure(rules=rules(Affinity.PACKET_ID, Protocol.UDP))
     rig.state("own", buckets=(1 << 2048) - 1, groups=(GROUP,))
 
-    told = [rig.judge(frame_of("fast lane", 4, Protocol.UDP, ident=ident)).verdict for ident in range(400)]
+    told = [rig.classify(frame_of("fast lane", 4, Protocol.UDP, ident=ident)).verdict for ident in range(400)]
 
     assert 120 < told.count(Verdict.PASS) < 280  # of 200; half of the buckets are ours
 

@@ -109,8 +109,8 @@ def test_a_quic_handshake_ends_where_it_began(rig: Rig, version: int, port: int,
         older, newer = "drop-fresh-unknown", "accept-fresh-socket"
         rig.state("none")
     rig.state(state)
-    rig.judge(datagram(version, port, QUIC, answers))
-    rig.judge(datagram(version, port + 1, QUIC, made_up))
+    rig.classify(datagram(version, port, QUIC, answers))
+    rig.classify(datagram(version, port + 1, QUIC, made_up))
     for number, reason in enumerate((older, newer)):
         for payload in (answers,) * number + (follows, follows):
             expect(rig, datagram(version, port + number, QUIC, payload), reason, rule)
@@ -121,8 +121,8 @@ def test_a_bucket_that_comes_back(rig: Rig, version: int, port: int) -> None:
     rule = RULE[vport, version]
     older, elsewhere, idle = (datagram(version, port + number, vport, later) for number in range(3))
     rig.state("held")
-    rig.judge(older)
-    rig.judge(datagram(version, port + 1, vport, first))
+    rig.classify(older)
+    rig.classify(datagram(version, port + 1, vport, first))
     rig.state("own+fresh")
     expect(rig, older, "accept-fresh-socket", rule)
     expect(rig, idle, "accept-fresh-socket", rule)
@@ -136,7 +136,7 @@ def test_a_session_that_began_here_stays_when_the_bucket_moves_on(rig: Rig, vers
     ours, older = (datagram(version, port + number, vport, later) for number in range(2))
     rig.state("none")
     rig.state("own+fresh")
-    rig.judge(datagram(version, port, vport, first))
+    rig.classify(datagram(version, port, vport, first))
     rig.state("held")
     expect(rig, ours, "accept-held-socket", rule)
     expect(rig, older, "drop-held-unknown", rule)
@@ -164,7 +164,7 @@ def test_an_icmp_error_goes_where_the_session_is(rig: Rig, version: int, port: i
     expect(rig, frame, "accept-held-socket", RULE[QUIC, version])
     rig.state("none")
     rig.state("own+fresh")
-    rig.judge(datagram(version, port + 1, QUIC, PROTOCOLS["quic"][1]))
+    rig.classify(datagram(version, port + 1, QUIC, PROTOCOLS["quic"][1]))
     expect(rig, frame, "accept-fresh-socket", RULE[QUIC, version])  # noted above
 
 
@@ -173,12 +173,12 @@ def test_sessions_are_counted_only_in_transition(rig: Rig, port: int) -> None:
     _, first, later = PROTOCOLS["quic"]
     rig.state("own")
     for number in range(3):
-        rig.judge(datagram(4, port + number, QUIC, later))
+        rig.classify(datagram(4, port + number, QUIC, later))
     assert sessions_since(rig.pin_dir, began) == []
     rig.state("held")
     for number in range(3):
-        rig.judge(datagram(4, port + number, QUIC, later))
-    rig.judge(datagram(4, port + 3, QUIC, first))  # of the new owner
+        rig.classify(datagram(4, port + number, QUIC, later))
+    rig.classify(datagram(4, port + 3, QUIC, first))  # of the new owner
     assert sessions_since(rig.pin_dir, began) == [(0, bucket_bit(CLIENT4).bit_length() - 1)] * 3
     assert sessions_since(rig.pin_dir, boot_ns()) == []
     assert rig.control.read(0).held == ALL_BUCKETS

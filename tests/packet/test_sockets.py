@@ -105,7 +105,7 @@ def test_closing_connections_are_kept(rig: Rig, version: int) -> None:
         server.shutdown(socket.SHUT_WR)  # LAST_ACK, and soon gone
         gone = time.monotonic() + 5
         rig.state("held")
-        while rig.judge(segment(version, cport, "A")).verdict == "pass" and time.monotonic() < gone:
+        while rig.classify(segment(version, cport, "A")).verdict == "pass" and time.monotonic() < gone:
             time.sleep(0.02)
         check(rig, version, segment(version, cport, "A"), **AWAY)
 

@@ -70,7 +70,7 @@ def test_a_syn_is_kept_with_its_vlan_tag(rig: Rig) -> None:
 
 @pytest.mark.parametrize("first_bytes", [14, 34, 54, 74])
 @pytest.mark.parametrize("ip", [IP(src=CLIENT4, dst=VIP4), IPv6(src=CLIENT6, dst=VIP6)], ids=["v4", "v6"])
-def test_a_large_frame_is_judged_wherever_its_first_buffer_ends(rig: Rig, ip, first_bytes: int) -> None:
+def test_a_large_frame_is_classified_wherever_its_first_buffer_ends(rig: Rig, ip, first_bytes: int) -> None:
     frame, rule = TO_VIP / ip / TCP(dport=80, flags="A") / bytes(8000), 1 if ip.version == 4 else 2
     for space in (rig.node, rig.client):
         space.ip("link set eth0 mtu 9000")

@@ -39,4 +39,4 @@ def test_an_engine_passes_on_the_handover_of_a_release_byte_for_byte(release):
     text = (GOLDEN / f"handover-{release}.json").read_text().strip()
     settings = formed(Farm(3)).hosts[1].node._state.settings
 
-    assert json.dumps(Node(settings, 2, 0, handover=json.loads(text)).bequeath()) == text
+    assert json.dumps(Node(settings, 2, 0, handover=json.loads(text)).export_state()) == text

@@ -18,8 +18,8 @@ from farmd.config.mirror import reader as mirror_reader
 from farmd.daemon.runtime.events import EventLog
 from farmd.joining import founding
 from farmd.mirror.activitylog import journal_file
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, read_record
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, read_record
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.model.arbiter import decode_register
 from farmd.registers.voter import VoterAsk

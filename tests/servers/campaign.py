@@ -105,7 +105,7 @@ def _frozen_reads(it: Victims, node: str) -> None:
 
 
 def _trial(it: Victims, node: str) -> None:
-    """The other node starts it on a clone of its copy. That harms nobody, and leaves nothing."""
+    """The other node starts it on a clone of its replica. That harms nobody, and leaves nothing."""
     said = must(it.lab, node, "farmctl", "drill", "db", "--standby")
     assert "3 databases, newest commit 2" in said, said
     left = must(it.lab, other(node), "sh", "-c", "ls -A /var/lib/postgresql/15 /etc")
@@ -125,8 +125,8 @@ class Campaign:
     def __init__(self, lab: Lab, folder: Path, *, hurries: bool = False) -> None:
         """`folder` gets the ledger of the running turns.
 
-        `hurries`: the next harm comes as soon as both copies are in sync. The farm keeps a server that fails often out
-        for up to a minute, so that server must then come in and take over at once.
+        `hurries`: the next harm comes as soon as both replicas are in sync. The farm keeps a server that fails often
+        out for up to a minute, so that server must then come in and take over at once.
         """
         self._lab, self._folder, self._hurries = lab, folder, hurries
 

@@ -146,7 +146,7 @@ def wait_listed(lab: Lab, node: str, name: str, said: str, seconds: float = 180)
 
 
 def protect(lab: Lab, package: Path, *, delivery: str = "") -> None:
-    """PostgreSQL on node 1 becomes the module `db`, with a copy on node 2."""
+    """PostgreSQL on node 1 becomes the module `db`, with a replica on node 2."""
     form_farm(lab, package, delivery=delivery)
     add_database(lab)
 

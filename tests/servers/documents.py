@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Recipes as the documents have them, so that tests try what people copy."""
+"""Recipes as the documents have them, so that tests try what people replica."""
 
 from __future__ import annotations
 

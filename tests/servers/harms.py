@@ -82,7 +82,7 @@ def _both(it: Victims, node: str) -> int:
 
 
 def _all(it: Victims, node: str) -> int:
-    """The same, and the third vote with them: nothing is left but what the disks have."""
+    """The same, and the tiebreaker with them: nothing is left but what the disks have."""
     return _black_out(it.lab, node, other(node), NODES[2])
 
 
@@ -150,7 +150,7 @@ def _mute(it: Victims, node: str) -> None:
 
 
 def _vote(it: Victims, node: str) -> None:
-    """The third vote is away, and the application is handed over in the planned way meanwhile."""
+    """The tiebreaker is away, and the application is handed over in the planned way meanwhile."""
     lose_power(it.lab, NODES[2])
     _swap(it, node)
     it.wait_in_order(other(node))
@@ -290,28 +290,30 @@ def _wait_told(lab: Lab, node: str, since_ns: int, words: str) -> int:
     return max(times_ns())
 
 
-def _use_other_copy(it: Victims, node: str) -> None:
-    """Only an application that runs on the secondary's copy shows what that copy lacks."""
+def _use_other_replica(it: Victims, node: str) -> None:
+    """Only an application that runs on the secondary's replica shows what that replica lacks."""
     it.wait_in_order(node)
     _swap(it, node)
 
 
 def _unmounted(it: Victims, node: str) -> None:
-    """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's covers."""
+    """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's guard
+    mounts."""
     unmount = 'for each; do umount "$each" || umount -l "$each"; done'
-    for each, words in ((node, "was unmounted by somebody"), (other(node), "was uncovered")):
+    for each, words in ((node, "was unmounted by somebody"), (other(node), "was unguarded")):
         for one in it.each():
             paths, at_ns = _directories(one, each), time.time_ns()
             must(it.lab, each, "sh", "-c", unmount, "sh", *paths)
             # The agent may notice some directories a second later than others, and the module's state follows it.
             told_ns = max(_wait_told(it.lab, each, at_ns, f"{path} {words}") for path in paths)
             if each != node:
-                _wait_told(it.lab, each, told_ns, "this copy is up to date")
-    _use_other_copy(it, node)
+                _wait_told(it.lab, each, told_ns, "this replica is up to date")
+    _use_other_replica(it, node)
 
 
 def _early(it: Victims, node: str) -> None:
-    """The application is started on the secondary: by hand, at boot, and by hand after an `umount` of the covers."""
+    """The application is started on the secondary: by hand, at boot, and by hand after an `umount` of the guard
+    mounts."""
     lab, there, units = it.lab, other(node), it.units.values()
 
     def is_ended() -> bool:
@@ -327,11 +329,11 @@ def _early(it: Victims, node: str) -> None:
     Farm(lab).wait("none runs on the secondary after its boot", is_ended, seconds=60)
     must(lab, there, "systemctl", "disable", *units)
     for one, agent, unit in zip(it.each(), it.agents, units, strict=True):
-        # The mirror would cover them again within a second, and so win the race at times.
+        # The mirror would guard them again within a second, and so win the race at times.
         insist = f"""
             systemctl kill --kill-whom=main --signal=STOP {agent}
             umount "$@" && systemctl start {unit} || exit
-            # Podman mounts its volumes long after that. If it found a cover, it would end without farmd's help.
+            # Podman mounts its volumes long after that. If it found a guard mount, it would end without farmd's help.
             while systemctl -q is-active {unit} && systemctl cat {unit} | grep -q podman &&
                 ! systemctl status {unit} | grep -q '[0-9] /bin/busybox sh'; do sleep 0.5; done
             systemctl kill --kill-whom=main --signal=CONT {agent} || echo farmd has ended it meanwhile
@@ -339,7 +341,7 @@ def _early(it: Victims, node: str) -> None:
         at_ns = time.time_ns()
         must(lab, there, "sh", "-c", insist, "sh", *_directories(one, there))
         _wait_told(lab, there, at_ns, f"had to stop {unit}")
-    _use_other_copy(it, node)
+    _use_other_replica(it, node)
 
 
 def _swap(it: Victims, node: str) -> None:

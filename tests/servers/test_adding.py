@@ -37,7 +37,7 @@ def fill(lab: Lab) -> None:
 
 
 def add_under_load(lab: Lab, folder: Path) -> None:
-    """Prints how long it takes until both copies are equal, the longest time without a commit, and what was sent."""
+    """Prints how long it takes until both replicas are equal, the longest time without a commit, and what was sent."""
     size = must(lab, "node1", "du", "-sm", "/var/lib/postgresql/15/main").split()[0]
     with committing_clients(lab, folder, OWN, kept_at=OWN) as commits:
         began_ns = time.monotonic_ns()
@@ -63,7 +63,7 @@ def test_the_other_server_gets_all_rows_while_clients_write(make_servers: MakeSe
     assert sql(lab, count) == rows
 
 
-def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers: MakeServers) -> None:
+def test_a_stale_replica_does_not_replace_the_good_one_after_a_removal(make_servers: MakeServers) -> None:
     lab = database.cloned_farm(make_servers)
     must(lab, "node1", "sh", "-c", f"{database.LISTEN}systemctl restart postgresql@15-main")
     database.add_module(lab, "postgresql", "db", "")
@@ -73,7 +73,7 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     lab.power("node2", Power.OFF)
     database.wait_state(lab, "node1", "ALONE (Ready)")
     sql(lab, "CREATE TABLE late AS SELECT 7")
-    assert "on node1, as the copy on node2 lacks" in must(lab, "node1", "farmctl", "module", "remove", "db")
+    assert "on node1, as the replica on node2 lacks" in must(lab, "node1", "farmctl", "module", "remove", "db")
     lab.power("node2", Power.ON)
     must(lab, "node2", "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
 
@@ -81,7 +81,7 @@ def test_a_stale_copy_does_not_replace_the_good_one_after_a_removal(make_servers
     for node in ("node2", "node1"):
         must(lab, node, "systemctl", "start", "postgresql@15-main")
         done = lab.server(node).run([*add, database.other(node), "--yes"])
-        never(done.returncode == 0, "a copy was replaced unasked")
+        never(done.returncode == 0, "a replica was replaced unasked")
         assert "may be newer" in done.stderr
 
     done = lab.server("node1").run([*add, "node2"], text="y\n")

@@ -132,7 +132,7 @@ def test_a_check_sees_changed_files_and_leaves_the_cluster_alone(control: Contro
     assert must(control.lab, "node1", "farmctl", "history") == history
 
 
-def test_a_mistake_is_shown_and_changes_nothing(control: Control) -> None:
+def test_an_error_is_shown_and_changes_nothing(control: Control) -> None:
     (control.folder / "shop" / "module.toml").write_text(MODULE.replace("[[rule]]", "[[rul]]"))
 
     done = control.play(NODES, farmd_modules=["shop"])

@@ -62,7 +62,7 @@ def test_servers_join_by_the_line_that_the_console_makes(lab: Lab, person: Perso
 
 
 def _protect(lab: Lab, person: Person, *, again: bool = False) -> None:
-    """PostgreSQL, with a second copy on node2."""
+    """PostgreSQL, with a second replica on node2."""
     offer = person.page.get_by_role("link", name="Protect it PostgreSQL (node1)")
 
     def is_found() -> bool:
@@ -94,7 +94,7 @@ def test_a_database_that_is_not_kept_protected_runs_as_before(lab: Lab, person: 
     Farm(lab).wait("it runs by itself", runs, seconds=120)
 
 
-def test_a_database_is_protected_and_both_copies_are_compared(lab: Lab, person: Person) -> None:
+def test_a_database_is_protected_and_both_replicas_are_compared(lab: Lab, person: Person) -> None:
     _protect(lab, person, again=True)
     person.page.get_by_role("button", name="Keep it").click(timeout=60_000)
     person.reads("is confirmed", seconds=60)

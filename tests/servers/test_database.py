@@ -175,7 +175,7 @@ def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_p
 
 
 @mishap
-def test_a_copy_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: Path) -> None:
+def test_a_replica_that_lacks_commits_waits_for_the_newest_one(lab: Lab, tmp_path: Path) -> None:
     serving = primary(lab)
     with committing_clients(lab, tmp_path) as commits:
         lose_power(lab, other(serving))

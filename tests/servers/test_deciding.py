@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who decides which of two whole servers has a mirror module: nobody, a shared folder, etcd, a witness, a person.
 
-The tests share one cluster, which gets one third vote after the other, as a person would change it. The witness stays.
+The tests share one cluster, which gets one tiebreaker after the other, as a person would change it. The witness stays.
 """
 
 from __future__ import annotations
@@ -99,10 +99,10 @@ def shared_disk(lab: Lab, image: Path) -> Iterator[None]:
 
 
 def choose(lab: Lab, vote: str) -> str:
-    """Give the cluster this third vote. Returns the primary, when the other copy is in sync."""
+    """Give the cluster this tiebreaker. Returns the primary, when the other replica is in sync."""
     lab.heal()
     in_order(lab)
-    (arbiter, before), _ = copies(lab)
+    (arbiter, before), _ = replicas(lab)
     if arbiter != ARBITERS[vote]:
         assert arbiter != ARBITERS["witness"], "a witness stays"
         must(lab, "node1", "farmctl", "third-vote", STORES.get(vote, "none"))
@@ -113,21 +113,21 @@ def choose(lab: Lab, vote: str) -> str:
 
         def is_written() -> bool:
             """The primary begins a generation when it writes into a new register."""
-            first, second = copies(lab)
+            first, second = replicas(lab)
             return first == second and first[0] == ARBITERS[vote] and (vote == "none" or first[1] != before)
 
         Farm(lab).wait("the register is written", is_written, seconds=120)
     return in_order(lab)
 
 
-def copies(lab: Lab) -> list[tuple[str, str]]:
-    """The kind of arbiter that each server asks, and the generation of its copy."""
+def replicas(lab: Lab) -> list[tuple[str, str]]:
+    """The kind of arbiter that each server asks, and the generation of its replica."""
     found = (lab.api(node).mirrors().data["mirrors"][0] for node in PAIR)
     return [(one.get("arbiter", "").partition(":")[0], one.get("generation", "")) for one in found]
 
 
 def in_order(lab: Lab) -> str:
-    """The primary, when both servers are in the farm and both copies are in sync."""
+    """The primary, when both servers are in the farm and both replicas are in sync."""
     Farm(lab).wait_serving(PAIR, seconds=180)
     wanted = {"PRIM (Ready)", "SECOND (Ready)"}
     Farm(lab).wait("it is in sync", lambda: {state(lab, node) for node in PAIR} == wanted, seconds=180)
@@ -207,7 +207,7 @@ def stays_out(lab: Lab, node: str) -> None:
 
 @pytest.mark.parametrize("harm", [without_power, without_cable])
 @rare_case
-def test_without_a_third_vote_the_primary_goes_on(lab: Lab, tmp_path: Path, harm: Harm) -> None:
+def test_without_a_tiebreaker_the_primary_goes_on(lab: Lab, tmp_path: Path, harm: Harm) -> None:
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, other(node)):
         wait_state(lab, node, "ALONE (Ready)")
@@ -216,12 +216,12 @@ def test_without_a_third_vote_the_primary_goes_on(lab: Lab, tmp_path: Path, harm
 
 @pytest.mark.parametrize("harm", [without_power, without_cable])
 @rare_case
-def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
+def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
     lab: Lab, tmp_path: Path, harm: Harm
 ) -> None:
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, node):
-        why = f"{node} does not answer, and without a third vote nobody knows whether it serves"
+        why = f"{node} does not answer, and without a tiebreaker nobody knows whether it serves"
         step = "Make sure that it is switched off, then take over: run `farmctl promote db`"
         wait_said(lab, other(node), why, step)
         stays_out(lab, other(node))
@@ -231,7 +231,7 @@ def test_without_a_third_vote_the_secondary_says_what_a_person_must_decide(
 
 
 @rare_case
-def test_without_a_third_vote_a_blocked_port_leads_to_no_second_primary(lab: Lab, tmp_path: Path) -> None:
+def test_without_a_tiebreaker_a_blocked_port_leads_to_no_second_primary(lab: Lab, tmp_path: Path) -> None:
     node = choose(lab, "none")
     namespace = lab.plan.host(node).namespace
     rules = "type filter hook input priority 0; tcp dport 7800 drop; tcp sport 7800 drop;"
@@ -255,7 +255,7 @@ def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
         etcd.send_signal(signal.SIGSTOP)
         try:
             for each in PAIR:
-                wait_said(lab, each, "no third vote: if the other server fails now, this one stops serving, too")
+                wait_said(lab, each, "no tiebreaker: if the other server fails now, this one stops serving, too")
             go_on(lab, told)
             with without_power(lab, node):
                 stays_out(lab, other(node))
@@ -269,7 +269,7 @@ def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
 @pytest.mark.parametrize("harm", [without_power, without_cable])
 @pytest.mark.parametrize("vote", ["etcd", "file", "witness"])
 @pytest.mark.rotates(2)
-def test_with_a_third_vote_the_secondary_takes_over(lab: Lab, tmp_path: Path, vote: str, harm: Harm) -> None:
+def test_with_a_tiebreaker_the_secondary_takes_over(lab: Lab, tmp_path: Path, vote: str, harm: Harm) -> None:
     node = choose(lab, vote)
     with counting(lab, tmp_path) as told, harm(lab, node):
         wait_state(lab, other(node), "ALONE (Ready)")
@@ -312,7 +312,7 @@ def test_the_default_primary_gets_the_module_and_gets_it_back(lab: Lab, tmp_path
 
 
 @rare_case
-def test_an_old_copy_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> None:
+def test_an_old_replica_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> None:
     def counted() -> list[int]:
         """The next number, and the one that the application found when it started."""
         again = f"until {ask_counter(str(VIP), PORT)} | grep .; do sleep .2; done"
@@ -329,7 +329,7 @@ def test_an_old_copy_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> Non
         wait_said(lab, old, "would be lost", "run `farmctl promote db --accept stale`")
         refused = lab.server(old).run(["farmctl", "module", "prim", "db"])
         assert refused.returncode == ExitCode.REFUSED
-        for words in ("this copy is stale", "would be lost", f"Start {newest} instead", "--accept stale"):
+        for words in ("this replica is stale", "would be lost", f"Start {newest} instead", "--accept stale"):
             assert words in " ".join(refused.stderr.split())
         stays_out(lab, old)
         must(lab, old, "farmctl", "module", "prim", "db", "--accept", "stale")

@@ -68,7 +68,7 @@ def test_a_server_comes_back_from_a_reboot_also_without_pipx(lab: Lab) -> None:
     assert_served_by(lab, NODES)
 
 
-def test_the_package_takes_the_place_of_the_copy(lab: Lab, package: Path) -> None:
+def test_the_package_takes_the_place_of_the_replica(lab: Lab, package: Path) -> None:
     lab.server("node1").install(package)
 
     assert_served_by(lab, NODES)

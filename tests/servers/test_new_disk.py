@@ -12,14 +12,14 @@ from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
-from tests.servers.test_cover import begin_mirror, wait_for
+from tests.servers.test_guard_mount import begin_mirror, wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
 
 CREATE = "create db --directory /srv/disk/db --no-tls --node 2 --listen 10.77.0.12:7800 --peer 10.77.0.11:7800"
 
 
-def test_the_messages_lead_from_an_empty_disk_to_a_copy(make_servers: MakeServers, package: Path) -> None:
+def test_the_messages_lead_from_an_empty_disk_to_a_replica(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1)
 
     def shell(script: str) -> str:

@@ -93,7 +93,7 @@ def test_two_servers_with_a_file_and_a_key_serve_the_vip(lab: Lab) -> None:
     assert {_answer(lab, client) for client in range(201, 213)} == {"node1\n", "node2\n"}
 
 
-def test_systemctl_reload_fails_for_a_mistake_and_only_then(lab: Lab) -> None:
+def test_systemctl_reload_fails_for_an_error_and_only_then(lab: Lab) -> None:
     server, before = lab.server("node1"), _pids(lab)
     for text, fails in ((FARM_TOML.replace("port", "prot"), True), (FARM_TOML, False)):
         server.run(["sh", "-c", "cat > /etc/farmd/farm.toml"], text=text)

@@ -53,10 +53,10 @@ def test_the_ready_module_finds_it_and_moves_it(make_servers: MakeServers, packa
     assert sh(lab, "node1", f"{_PSQL} -c 'SHOW listen_addresses' -c 'SHOW checkpoint_timeout'") == "*\n1min\n"
 
     sh(lab, "node1", catalogue.checkpoint_script(["postgresql-15"]))
-    mistakes = f"cd /; set +e; {catalogue.mistakes_script(['postgresql-15'])}"
-    assert sh(lab, "node1", mistakes) == ""
+    validation_errors = f"cd /; set +e; {catalogue.validation_script(['postgresql-15'])}"
+    assert sh(lab, "node1", validation_errors) == ""
     sh(lab, "node1", f"echo 'work_mem = much' >>{DATA}/postgresql.conf")
-    assert "work_mem" in sh(lab, "node1", mistakes)
+    assert "work_mem" in sh(lab, "node1", validation_errors)
     sh(lab, "node1", f"sed -i '$d' {DATA}/postgresql.conf")
 
     wait_state(lab, "node1", "PRIM (Ready)", name="postgresql")

@@ -13,7 +13,7 @@ import pytest
 from farmd.host import systemd
 from farmd.lab.lab import Lab
 from farmd.lab.servers import Server
-from farmd.modules.catalogue import mistakes_script
+from farmd.modules.catalogue import validation_script
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab
@@ -61,7 +61,7 @@ def before_each_start(server: Server, command: str) -> Iterator[None]:
 
 @pytest.mark.parametrize("meanwhile", ["true", "systemctl daemon-reload"])
 def test_words_and_variables_arrive_unchanged(server: Server, meanwhile: str) -> None:
-    words = [*WORDS, mistakes_script(["postgresql"])]
+    words = [*WORDS, validation_script(["postgresql"])]
     text = " ".join(WORDS)
     line = unconfined("sh", "-c", r'printf "%s\0" "$TEXT" "$@"', "sh", *words, names=("TEXT",))
     with before_each_start(server, meanwhile):

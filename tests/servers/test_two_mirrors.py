@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two whole servers with etcd as their third vote. Each is primary of one mirror, and has the copy of the other."""
+"""Two whole servers with etcd as their tiebreaker. Each is primary of one mirror, and has the replica of the other."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from tests.servers.test_deciding import wait_said
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
 
 _UNIT = "postgresql@15-main"
-_MISTAKES = (
+_ERRORS = (
     ("pg_hba.conf", "host all all 10.0.0.0/8 trsut", "trsut"),
     ("postgresql.conf", "shared_buffers = plenty", "plenty"),
     ("postgresql.conf", "work_mem = = 1", "syntax error"),
@@ -38,7 +38,7 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
 
 def test_only_settings_that_would_fail_a_start_refuse_a_swap(lab: Lab) -> None:
     server = lab.server("node1")
-    for file, line, named in _MISTAKES:
+    for file, line, named in _ERRORS:
         append(lab, file, line)
         server.run(["systemctl", "reload", _UNIT])
         for order, word in (("module swap db", named), ("status", named), ("drill db --standby", "FATAL")):

@@ -107,7 +107,8 @@ class Commands:
         world.at(world.now_ns + self._random.randrange(20, 300) * MS, world.network.cut.clear)
 
     def _replace_an_engine(self) -> None:
-        """Mostly the leader's, by a crash or by an heir. A node that a person waits for would forget the command."""
+        """Mostly the leader's, by a crash or by a successor. A node that a person waits for would forget the
+        command."""
         world, rng = self.world, self._random
         name = rng.choice((self._names[0], self._names[0], rng.choice(self._names)))
         if any(person.asked == name for person in self._people):

@@ -48,7 +48,7 @@ def forgotten_promise(seed: int) -> str | None:
     return None
 
 
-def forgotten_by_heirs(seed: int) -> str | None:
+def forgotten_by_successors(seed: int) -> str | None:
     """A node is cut off with its lease, and the engines that stand by it hand over. How it went wrong, if so."""
     world = _formed(seed, 3)
     away, *others = world.random.sample(sorted(world.nodes), 3)
@@ -138,9 +138,9 @@ def forgotten_clients(seed: int) -> str | None:
             world.give_newest(others)
         world.run(world.now_ns + SECOND)
     for name in others:
-        (planes, *_), services = world.hosts[name].planes, world.hosts[name].services
-        if services != world.file.services or not planes.fresh or planes.bereft != planes.fresh:
-            return f"{(planes.fresh ^ planes.bereft).bit_count()} buckets at {name} whose clients get no answer"
+        (bitmaps, *_), services = world.hosts[name].bitmaps, world.hosts[name].services
+        if services != world.file.services or not bitmaps.fresh or bitmaps.bereft != bitmaps.fresh:
+            return f"{(bitmaps.fresh ^ bitmaps.bereft).bit_count()} buckets at {name} whose clients get no answer"
     return None
 
 
@@ -148,15 +148,15 @@ def returned_share(seed: int) -> str | None:
     """A node misses that its share went to another one, which misses that it comes back. How it went wrong, if so."""
     world = _formed(seed, 3)
     leader, *others = sorted(world.nodes)
-    heir, loser = world.random.sample(others, 2)
+    successor, loser = world.random.sample(others, 2)
     world.network.cut = _between(frozenset({leader}), frozenset({loser}))
-    for weight in (50, 100, 50):  # Views keep coming, so that nobody counts as silent; the heir passes them on.
+    for weight in (50, 100, 50):  # Views keep coming, so that nobody counts as silent; the successor passes them on.
         world.request(leader, SetWeight(leader, weight, None))
         world.run(world.now_ns + world.random.randrange(170, 240) * MS)
     world.network.cut = _between(frozenset({loser}), world.nodes - {loser})
     world.request(leader, Drain(loser))
     world.run(world.now_ns + world.random.randrange(100, 240) * MS)
-    world.network.cut = _between(frozenset({heir}), world.nodes - {heir})
+    world.network.cut = _between(frozenset({successor}), world.nodes - {successor})
     world.request(leader, Ready(loser))
     try:
         world.run(world.now_ns + SECOND)

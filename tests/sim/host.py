@@ -9,8 +9,8 @@ from typing import NamedTuple
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.settings import Overrides, Settings
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
 
 MILLION = 1_000_000
@@ -40,11 +40,11 @@ class Service(NamedTuple):
 
 @dataclass(slots=True)
 class Host:
-    """What is left when the engine crashes is the kernel: `planes` and `deadline_ns` (true time)."""
+    """What is left when the engine crashes is the kernel: `bitmaps` and `deadline_ns` (true time)."""
 
     id: NodeId
     clock: Clock
-    planes: tuple[Planes, ...]
+    bitmaps: tuple[Bitmaps, ...]
     deadline_ns: int = 0
     node: Node | None = None
     boots: int = 0
@@ -74,14 +74,14 @@ class Host:
 
     def own(self, group: int) -> int:
         """Buckets that the filter accepts while the lease lasts. A group that the engine did not write is closed."""
-        return self.planes[group].own if group < len(self.planes) else 0
+        return self.bitmaps[group].own if group < len(self.bitmaps) else 0
 
     def claims(self, group: int) -> int:
         """Buckets whose clients may get an answer while the lease lasts."""
-        return self.planes[group].claims if group < len(self.planes) else 0
+        return self.bitmaps[group].claims if group < len(self.bitmaps) else 0
 
-    def open_planes(self, true_ns: int) -> tuple[int, ...] | None:
+    def open_bitmaps(self, true_ns: int) -> tuple[int, ...] | None:
         """What the filter accepts at this instant."""
         if self.deadline_ns <= true_ns:
             return None
-        return tuple(planes.own for planes in self.planes)
+        return tuple(bitmaps.own for bitmaps in self.bitmaps)

@@ -9,7 +9,7 @@ from enum import StrEnum
 from farmd.cluster.protocol import serving
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.model.planes import CLOSED, Planes
+from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.view import NO_BALLOT, VoterSet
 from tests.sim.patching import Patch, patched
 
@@ -28,10 +28,10 @@ def _at_once(self: VoterSet, ballot: object, *more: frozenset) -> VoterSet:  # t
     return VoterSet(ballot, more[-1:] or self.lists, self.settled)  # type: ignore[arg-type]
 
 
-def _keep(state: State, file: Settings | None) -> tuple[Planes, ...]:
+def _keep(state: State, file: Settings | None) -> tuple[Bitmaps, ...]:
     if file is None:
-        return state.planes
-    return (state.planes + (CLOSED,) * len(file.weights))[: len(file.weights)]
+        return state.bitmaps
+    return (state.bitmaps + (CLOSED,) * len(file.weights))[: len(file.weights)]
 
 
 _has_roll = State.has_voter_set
@@ -55,7 +55,7 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.NO_DISK: [(State, "__post_init__", _by_file)],
     Mutant.ONE_LIST: [(VoterSet, "adding", _at_once), (VoterSet, "covers", lambda self, old: True)],
     Mutant.OLD_LIST: [(State, "has_voter_set", _any_older)],
-    Mutant.NO_RELEASE: [(serving, "planes_under", _keep)],
+    Mutant.NO_RELEASE: [(serving, "bitmaps_under", _keep)],
     Mutant.NO_RESET: [(State, "misses_somebody", False)],
 }
 

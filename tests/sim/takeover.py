@@ -28,7 +28,7 @@ def takeover_ns(seed: int, timing: Timing, loss: Loss, nodes: int, victim: int) 
     world.run(3 * SECOND + world.random.randrange(100 * MS))
     assert world.whole()
     name = NodeId(victim)
-    lost = world.hosts[name].planes[0].own
+    lost = world.hosts[name].bitmaps[0].own
     others = world.everyone - {name}
     at_ns = world.now_ns
     if loss is Loss.POWER:
@@ -41,7 +41,7 @@ def takeover_ns(seed: int, timing: Timing, loss: Loss, nodes: int, victim: int) 
         world.run(world.now_ns + MS)
         opened = 0
         for other in others:
-            for own in world.hosts[other].open_planes(world.now_ns) or ():
+            for own in world.hosts[other].open_bitmaps(world.now_ns) or ():
                 opened |= own
         if lost & ~opened == 0:
             return world.now_ns - at_ns

@@ -31,14 +31,14 @@ def test_in_calm_both_serve_by_consent() -> None:
     world = two_nodes()
     wait(world, 5 * SECOND)
     assert status(world, 0).exclusive
-    assert status(world, 0).planes[0].own & status(world, 1).planes[0].own == 0
+    assert status(world, 0).bitmaps[0].own & status(world, 1).bitmaps[0].own == 0
 
 
 def test_the_survivor_opens_everything_after_the_promise() -> None:
     world = two_nodes()
     world.power_off(N0)
     wait(world, world.farm.timing.promise_ns + 5 * MS)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
     assert world.served() == 1.0
     assert not status(world, 1).exclusive
     assert {EventType.ALONE_STARTED, EventType.MEMBER_FAILED, EventType.FAILOVER_DONE} <= set(told(world, 1))
@@ -63,13 +63,13 @@ def test_a_node_whose_own_link_comes_back_gives_its_peer_time_to_be_heard() -> N
     world.network.cut |= BOTH_WAYS
     world.gateway(N0, False)
     wait(world, 3 * SECOND)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
     world.gateway(N0, True)  # the gateway answers first, and only then a heartbeat of the peer comes through
     wait(world, 50 * MS)
     world.network.cut.clear()
     for _ in range(40):
         wait(world, 100 * MS)
-        assert status(world, 0).planes[0].own & status(world, 1).planes[0].own == 0
+        assert status(world, 0).bitmaps[0].own & status(world, 1).bitmaps[0].own == 0
     assert world.whole()
 
 
@@ -78,16 +78,16 @@ def test_both_serve_everything_when_only_their_link_is_cut_and_heal_when_it_is_b
     world.network.cut |= BOTH_WAYS
     wait(world, 3 * SECOND)
     for name in (0, 1):
-        assert status(world, name).planes[0].own == ALL_BUCKETS
+        assert status(world, name).bitmaps[0].own == ALL_BUCKETS
         assert not status(world, name).exclusive
     world.network.cut.clear()
     wait(world, 400 * MS)
     assert world.whole(), "two that serve alone share at once, without a hold-down"
     for name in (0, 1):
         assert status(world, name).exclusive
-        assert status(world, name).planes[0].own.bit_count() == 2048
-        assert status(world, name).planes[0].held == ALL_BUCKETS & ~status(world, name).planes[0].own
-    assert status(world, 0).planes[0].own & status(world, 1).planes[0].own == 0
+        assert status(world, name).bitmaps[0].own.bit_count() == 2048
+        assert status(world, name).bitmaps[0].held == ALL_BUCKETS & ~status(world, name).bitmaps[0].own
+    assert status(world, 0).bitmaps[0].own & status(world, 1).bitmaps[0].own == 0
     assert EventType.ALONE_ENDED in told(world, 0)
 
 
@@ -95,8 +95,8 @@ def test_a_node_that_hears_a_lonely_peer_does_not_open_as_well() -> None:
     world = two_nodes()
     world.network.cut.add((N0, N1))
     wait(world, 5 * SECOND)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
-    assert status(world, 0).planes[0].own == 0
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
+    assert status(world, 0).bitmaps[0].own == 0
     world.network.cut.clear()
     wait(world, 4 * SECOND)
     assert world.whole()
@@ -121,13 +121,13 @@ def test_the_survivor_keeps_serving_when_its_peer_comes_back(cut_off: int) -> No
     world.gateway(NodeId(cut_off), False)
     world.network.cut |= BOTH_WAYS
     wait(world, 3 * SECOND)
-    assert status(world, survivor).planes[0].own == ALL_BUCKETS
+    assert status(world, survivor).bitmaps[0].own == ALL_BUCKETS
     world.network.cut.clear()
     world.gateway(NodeId(cut_off), True)
     while not world.whole():
         wait(world, 10 * MS)
-        planes = status(world, survivor).planes[0]
-        assert planes.claims == ALL_BUCKETS, "the survivor never closes what it had"
+        bitmaps = status(world, survivor).bitmaps[0]
+        assert bitmaps.claims == ALL_BUCKETS, "the survivor never closes what it had"
     assert EventType.MEMBER_FAILED not in told(world, cut_off)
 
 
@@ -140,7 +140,7 @@ def test_a_node_does_not_go_alone_by_an_answer_from_before_its_cable_was_cut(cut
     for _ in range(5):
         wait(world, 200 * MS)
         world.gateway(survivor, True, lasts=False)
-    assert status(world, survivor).planes[0].own == ALL_BUCKETS
+    assert status(world, survivor).bitmaps[0].own == ALL_BUCKETS
     world.gateway(cut_off, False)
     assert EventType.ALONE_STARTED not in told(world, cut_off)
 
@@ -164,17 +164,17 @@ def test_a_drain_outlasts_the_loss_of_the_other_node(drained: int) -> None:
     node, other = NodeId(drained), NodeId(1 - drained)
     world.request(other, Drain(node))
     wait(world, SECOND)
-    assert status(world, other).planes[0].own == ALL_BUCKETS
+    assert status(world, other).bitmaps[0].own == ALL_BUCKETS
     world.gateway(other, False)
     world.network.cut |= BOTH_WAYS
     wait(world, 3 * SECOND)
-    assert status(world, drained).planes[0].own == ALL_BUCKETS
+    assert status(world, drained).bitmaps[0].own == ALL_BUCKETS
     world.network.cut.clear()
     world.gateway(other, True)
     wait(world, 10 * SECOND)
     assert status(world, drained).view.drained == {node}
-    assert status(world, other).planes[0].own == ALL_BUCKETS
-    assert status(world, drained).planes[0].own == 0
+    assert status(world, other).bitmaps[0].own == ALL_BUCKETS
+    assert status(world, drained).bitmaps[0].own == 0
 
 
 def test_the_survivor_gets_the_clients_of_a_module_that_ran_on_the_other_node() -> None:
@@ -183,19 +183,19 @@ def test_the_survivor_gets_the_clients_of_a_module_that_ran_on_the_other_node() 
     for node, weight in ((N0, 100), (N1, 0)):
         world.request(N0, SetWeight(node, weight, 0))
     wait(world, SECOND)
-    assert status(world, 0).planes[0].own == ALL_BUCKETS
+    assert status(world, 0).bitmaps[0].own == ALL_BUCKETS
     world.power_off(N0)
     wait(world, SECOND)
     for node, weight in ((N0, 0), (N1, 100)):
         world.request(N1, SetWeight(node, weight, 0))
     wait(world, 200 * MS)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
     assert EventType.REQUEST_DONE in told(world, 1)
 
     start(world, N0)
     wait(world, 4 * SECOND)
     assert world.whole()
-    assert status(world, 1).planes[0].own == ALL_BUCKETS, "who comes back takes nothing"
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS, "who comes back takes nothing"
 
 
 def test_who_serves_alone_drains_the_other_node_for_its_return() -> None:
@@ -207,7 +207,7 @@ def test_who_serves_alone_drains_the_other_node_for_its_return() -> None:
     start(world, N0)
     for _ in range(40):
         wait(world, 100 * MS)
-        assert status(world, 0).planes[0].own == 0
+        assert status(world, 0).bitmaps[0].own == 0
     assert status(world, 0).view.drained == {N0}
 
 
@@ -286,18 +286,18 @@ def test_who_was_taken_out_serves_nobody_when_it_hears_the_others_no_more(out: N
     world, other = two_nodes(), NodeId(1 - out)
     take_out(world, out)
     wait(world, 3 * SECOND)
-    assert status(world, other).planes[0].own == ALL_BUCKETS
+    assert status(world, other).bitmaps[0].own == ALL_BUCKETS
     world.network.cut |= BOTH_WAYS
     if reboots:
         world.power_off(out)
         start(world, out)
     for _ in range(50):
         wait(world, 100 * MS)
-        assert status(world, other).planes[0].own == ALL_BUCKETS
-        assert status(world, out).planes[0].own == 0
+        assert status(world, other).bitmaps[0].own == ALL_BUCKETS
+        assert status(world, out).bitmaps[0].own == 0
     world.power_off(other)
     wait(world, 3 * SECOND)
-    assert status(world, out).planes[0].own == 0
+    assert status(world, out).bitmaps[0].own == 0
 
 
 def test_a_majority_is_not_given_up_for_a_new_configuration() -> None:

@@ -60,11 +60,11 @@ def test_a_short_pause_costs_no_lease() -> None:
     assert EventType.LEASE_LOST not in told(world, 0)
 
 
-def test_the_third_vote_ends_as_if_the_clock_had_run() -> None:
+def test_the_tiebreaker_ends_as_if_the_clock_had_run() -> None:
     world = pair()
     world.network.cut |= BOTH_WAYS
     wait(world, 3 * SECOND)
-    holder, other = (N0, N1) if status(world, 0).planes[0].own else (N1, N0)
+    holder, other = (N0, N1) if status(world, 0).bitmaps[0].own else (N1, N0)
     host = world.hosts[holder]
     assert host.node is not None
     granted_ns = host.clock.local(world.now_ns) + 9 * SECOND
@@ -76,4 +76,4 @@ def test_the_third_vote_ends_as_if_the_clock_had_run() -> None:
     )  # The store's answer was under way.
 
     wait(world, 3 * SECOND)
-    assert (bool(status(world, holder).planes[0].own), bool(status(world, other).planes[0].own)) == (False, True)
+    assert (bool(status(world, holder).bitmaps[0].own), bool(status(world, other).bitmaps[0].own)) == (False, True)

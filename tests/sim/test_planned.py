@@ -8,13 +8,13 @@ from itertools import permutations
 
 import pytest
 
-from farmd.cluster.protocol.serving import planes_under
+from farmd.cluster.protocol.serving import bitmaps_under
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, SetWeight
 from farmd.cluster.protocol.values.settings import Overrides
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS
 from farmd.model.events import EventType
 from farmd.model.nodes import MemberState, NodeId
-from farmd.model.planes import Planes
 from farmd.model.view import ConfigId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.host import Service
@@ -38,7 +38,7 @@ def test_drain_moves_every_bucket_of_a_node_within_a_few_messages(asked: int) ->
 
 def test_a_drained_node_holds_its_connections_until_the_daemon_forgets_them() -> None:
     world = formed(Farm(3))
-    before = status(world, 1).planes[0].own
+    before = status(world, 1).bitmaps[0].own
     world.request(N0, Drain(N1))
     wait(world, SECOND)
     assert {peer.node: peer.state for peer in status(world, 0).peers}[N1] is MemberState.DRAINING, (
@@ -46,8 +46,8 @@ def test_a_drained_node_holds_its_connections_until_the_daemon_forgets_them() ->
     )
     world.hosts[N1].node.report_connections(7, 7)  # type: ignore[union-attr]
     wait(world, SECOND)
-    assert status(world, 1).planes[0].held == before
-    assert status(world, 0).planes[0].fresh | status(world, 2).planes[0].fresh == before
+    assert status(world, 1).bitmaps[0].held == before
+    assert status(world, 0).bitmaps[0].fresh | status(world, 2).bitmaps[0].fresh == before
     assert {peer.node: peer.state for peer in status(world, 0).peers}[N1] is MemberState.DRAINING
 
     host = world.hosts[N1]
@@ -55,32 +55,32 @@ def test_a_drained_node_holds_its_connections_until_the_daemon_forgets_them() ->
     world._execute(host, host.node.forget_held(host.clock.local(world.now_ns), 0, before))
     host.node.report_connections(0, 0)
     wait(world, SECOND)
-    assert status(world, 1).planes[0].held == 0
-    assert status(world, 0).planes[0].fresh == 0, "nobody holds moved connections any more, so fresh is settled"
+    assert status(world, 1).bitmaps[0].held == 0
+    assert status(world, 0).bitmaps[0].fresh == 0, "nobody holds moved connections any more, so fresh is settled"
     assert {peer.node: peer.state for peer in status(world, 0).peers}[N1] is MemberState.DRAINED
 
 
 def test_a_database_that_another_node_takes_answers_here_no_more() -> None:
     """The daemons may hang, so that nobody has stopped it. While no other node has it, its last answers may leave."""
     world = formed(Farm(3, fenced=True))
-    before = status(world, 1).planes[0].own
+    before = status(world, 1).bitmaps[0].own
     for name in (N0, N1, N2):
         world.request(name, SetWeight(name, 0, None))
     wait(world, SECOND)
-    assert status(world, 1).planes[0].held == before
+    assert status(world, 1).bitmaps[0].held == before
     world.request(N2, SetWeight(N2, 100, None))
     wait(world, SECOND)
-    assert status(world, 1).planes[0].claims == 0
-    assert status(world, 2).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].claims == 0
+    assert status(world, 2).bitmaps[0].own == ALL_BUCKETS
 
 
-def test_an_heir_keeps_a_database_open_without_a_word_of_farmd() -> None:
+def test_a_successor_keeps_a_database_open_without_a_word_of_farmd() -> None:
     world = formed(Farm(3, fenced=True))
     doubts = told(world, 1).count(EventType.SHARE_DOUBTED)
     assert world.hand_over(N1, MS)
     world.request(N0, Drain(N2))
     wait(world, SECOND)
-    assert status(world, 1).planes[0].own == status(world, 1).view.share(0, N1)
+    assert status(world, 1).bitmaps[0].own == status(world, 1).view.share(0, N1)
     assert told(world, 1).count(EventType.SHARE_DOUBTED) == doubts
 
 
@@ -99,7 +99,7 @@ def test_a_node_that_failed_often_comes_in_at_once_only_for_a_database_that_need
         world.network.cut |= {(held, node) for node in world.hosts}
         wait(world, 2 * SECOND)
         world.network.cut.clear()
-    world.hinder(held, 0, is_stopped)
+    world.mark_unavailable(held, 0, is_stopped)
     wait(world, 400 * MS)
     assert held not in status(world, 0).view.members
     world.power_off(N1)
@@ -127,27 +127,27 @@ def test_a_primary_that_is_back_at_once_leaves_the_other_node_time_to_take_over(
 def test_what_a_drained_node_had_is_marked_when_it_leaves_and_another_one_has_older_connections() -> None:
     """Else its clients would wait for an answer until the other one's connections have ended."""
     world = formed(Farm(3))
-    held = status(world, 1).planes[0].own
+    held = status(world, 1).bitmaps[0].own
     for node in (N1, N2):
         world.request(N0, Drain(node))
         wait(world, SECOND)
-    assert status(world, 2).planes[0].held & held > 0
+    assert status(world, 2).bitmaps[0].held & held > 0
     world.request(N2, Leave())
     wait(world, SECOND)
-    assert status(world, 0).planes[0].fresh == status(world, 0).planes[0].bereft == held
+    assert status(world, 0).bitmaps[0].fresh == status(world, 0).bitmaps[0].bereft == held
 
 
 def test_what_a_dead_node_had_is_marked_where_a_drained_one_has_older_connections() -> None:
     world = formed(Farm(3))
-    held = status(world, 1).planes[0].own
+    held = status(world, 1).bitmaps[0].own
     world.request(N0, Drain(N1))
     wait(world, SECOND)
     world.power_off(N2)
     wait(world, SECOND)
-    assert status(world, 0).planes[0].fresh == status(world, 0).planes[0].bereft == held
+    assert status(world, 0).bitmaps[0].fresh == status(world, 0).bitmaps[0].bereft == held
     world.request(N0, SetWeight(N0, 50, None))
     wait(world, SECOND)
-    assert status(world, 0).planes[0].bereft == held, "the next view forgets nothing"
+    assert status(world, 0).bitmaps[0].bereft == held, "the next view forgets nothing"
 
 
 def test_what_a_dead_node_held_is_marked_as_well() -> None:
@@ -156,11 +156,11 @@ def test_what_a_dead_node_held_is_marked_as_well() -> None:
     for request in (Drain(N1), Drain(N2), Ready(N1), Ready(N2)):
         world.request(N0, request)
         wait(world, SECOND)
-    assert status(world, 2).planes[0].held
+    assert status(world, 2).bitmaps[0].held
     world.power_off(N2)
     wait(world, SECOND)
     for node in (0, 1):
-        assert status(world, node).planes[0].fresh == status(world, node).planes[0].bereft > 0
+        assert status(world, node).bitmaps[0].fresh == status(world, node).bitmaps[0].bereft > 0
 
 
 def test_a_node_that_comes_back_resets_what_it_had_before_it_died() -> None:
@@ -170,7 +170,9 @@ def test_a_node_that_comes_back_resets_what_it_had_before_it_died() -> None:
     wait(world, SECOND)
     world.boot(N2)
     wait(world)
-    assert status(world, 2).planes[0].own == status(world, 2).planes[0].fresh == status(world, 2).planes[0].bereft > 0
+    assert (
+        status(world, 2).bitmaps[0].own == status(world, 2).bitmaps[0].fresh == status(world, 2).bitmaps[0].bereft > 0
+    )
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -182,7 +184,7 @@ def test_slow_lines_cost_no_connection(seed: int) -> None:
         world.request(N0, request)
         for _ in range(1500):
             wait(world, MS)
-            living = [host.planes[0] for host in world.hosts.values() if host.deadline_ns > world.now_ns]
+            living = [host.bitmaps[0] for host in world.hosts.values() if host.deadline_ns > world.now_ns]
             for here, there in permutations(living, 2):
                 assert not here.own & ~here.fresh & there.held, "a stack would reset connections that live elsewhere"
 
@@ -201,9 +203,9 @@ def test_each_move_has_the_whole_drain_deadline() -> None:
     wait(world, 4 * SECOND)
     world.request(N0, Drain(N1))
     wait(world, 4 * SECOND)
-    assert status(world, 1).planes[0].held.bit_count() > BUCKETS // 4, "the first move is eight seconds old"
+    assert status(world, 1).bitmaps[0].held.bit_count() > BUCKETS // 4, "the first move is eight seconds old"
     wait(world, 2 * SECOND)
-    assert status(world, 1).planes[0].held == 0
+    assert status(world, 1).bitmaps[0].held == 0
 
 
 def test_a_holder_that_one_node_does_not_hear_goes_on_holding() -> None:
@@ -211,13 +213,13 @@ def test_a_holder_that_one_node_does_not_hear_goes_on_holding() -> None:
     world = formed(Farm(3))
     world.request(N0, Drain(N1))
     wait(world, SECOND)
-    fresh = status(world, 0).planes[0].fresh
+    fresh = status(world, 0).bitmaps[0].fresh
     world.network.cut |= {(N0, N1), (N1, N0)}
     wait(world, 3 * SECOND)
-    assert status(world, 0).planes[0].fresh == fresh > 0
+    assert status(world, 0).bitmaps[0].fresh == fresh > 0
     world.power_off(N1)
     wait(world, 2 * SECOND)
-    assert status(world, 0).planes[0].fresh == 0, "now it is dead"
+    assert status(world, 0).bitmaps[0].fresh == 0, "now it is dead"
 
 
 @pytest.mark.long
@@ -226,11 +228,11 @@ def test_held_and_fresh_end_at_the_drain_deadline() -> None:
     soon_over(world)
     world.request(N0, Drain(N1))
     wait(world, 4 * SECOND)
-    assert status(world, 1).planes[0].held
-    assert status(world, 0).planes[0].fresh
+    assert status(world, 1).bitmaps[0].held
+    assert status(world, 0).bitmaps[0].fresh
     wait(world, 2 * SECOND)
-    assert status(world, 1).planes[0].held == 0
-    assert status(world, 0).planes[0].fresh == 0
+    assert status(world, 1).bitmaps[0].held == 0
+    assert status(world, 0).bitmaps[0].fresh == 0
 
 
 def test_ready_gives_the_node_its_share_back() -> None:
@@ -240,7 +242,7 @@ def test_ready_gives_the_node_its_share_back() -> None:
     world.request(N2, Ready(N1))
     assert darkest_gap_ns(world, SECOND) <= 5 * MS
     assert status(world, 0).view.drained == frozenset()
-    assert abs(status(world, 1).planes[0].own.bit_count() - BUCKETS // 3) <= 1
+    assert abs(status(world, 1).bitmaps[0].own.bit_count() - BUCKETS // 3) <= 1
 
 
 @pytest.mark.parametrize("gap_ms", [3, 5, 10, 20, 40])
@@ -283,7 +285,7 @@ def test_a_farm_that_loses_all_power_still_knows_what_people_wanted() -> None:
     wait(world, 3 * SECOND)
     again = status(world, 0).view
     assert (again.drained, again.weights) == (view.drained, view.weights)
-    assert status(world, 1).planes[0].own == 0
+    assert status(world, 1).bitmaps[0].own == 0
     assert world.served() == 1.0
 
 
@@ -296,7 +298,7 @@ def test_a_planned_leave_makes_nobody_wait(name: int) -> None:
     rest = status(world, 1)
     assert rest.view.members == world.nodes - {NodeId(name)}
     assert {peer.node: peer.state for peer in rest.peers}[NodeId(name)] is MemberState.LEFT
-    assert rest.planes[0].fresh == 0, "the leaver's connections are gone, so they must be reset, not ignored"
+    assert rest.bitmaps[0].fresh == 0, "the leaver's connections are gone, so they must be reset, not ignored"
     assert EventType.MEMBER_LEFT in told(world, 1)
     assert EventType.MEMBER_FAILED not in told(world, 1)
 
@@ -369,8 +371,8 @@ def test_a_witness_votes_and_serves_nothing() -> None:
     world.power_off(N0)
     wait(world, SECOND)
     assert world.served() == 1.0
-    assert status(world, 2).planes[0].claims == 0
-    assert status(world, 1).planes[0].own.bit_count() == BUCKETS
+    assert status(world, 2).bitmaps[0].claims == 0
+    assert status(world, 1).bitmaps[0].own.bit_count() == BUCKETS
 
 
 @pytest.mark.parametrize("name", [0, 2])
@@ -468,7 +470,7 @@ def test_without_a_majority_everything_closes() -> None:
     world.power_off(N1)
     wait(world, world.farm.timing.lease_ns + MS)
     assert world.served() == 0.0
-    assert status(world, 2).planes[0].claims == 0
+    assert status(world, 2).bitmaps[0].claims == 0
     assert EventType.LEASE_LOST in told(world, 2)
     world.boot(N0)
     wait(world, 4 * SECOND)
@@ -478,7 +480,7 @@ def test_without_a_majority_everything_closes() -> None:
 def test_nodes_beyond_the_voters_serve_as_well() -> None:
     world = formed(Farm(9))
     assert NodeId(8) not in world.settings(N0).voters
-    assert status(world, 8).planes[0].own.bit_count() in (455, 456)
+    assert status(world, 8).bitmaps[0].own.bit_count() in (455, 456)
     world.power_off(NodeId(8))
     wait(world, SECOND)
     assert world.served() == 1.0
@@ -515,6 +517,6 @@ def test_a_node_holds_no_connections_of_a_database_that_it_never_served() -> Non
     world = formed(Farm(3, fenced=True))
     node = world.hosts[N1].node
     assert node is not None
-    state, before = node._state, status(world, 1).planes[0].claims
+    state, before = node._state, status(world, 1).bitmaps[0].claims
     world.file = replace(world.file, id=ConfigId(2), services=(Service(0, 77), *world.file.services[1:]))
-    assert planes_under(state, world.settings(N1))[0] == Planes(held=before)
+    assert bitmaps_under(state, world.settings(N1))[0] == Bitmaps(held=before)

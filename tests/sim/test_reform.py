@@ -53,7 +53,7 @@ class Watch:
             for host in world.hosts.values():
                 if (
                     host.services
-                    and host.planes[host.services[0].group].own >> bucket(host.services[0].way, client) & 1
+                    and host.bitmaps[host.services[0].group].own >> bucket(host.services[0].way, client) & 1
                 ):
                     homes[client] = host.id
         assert len(homes) == clients
@@ -73,13 +73,13 @@ class Watch:
                 self.cut |= {client for client, home in self.homes.items() if home == host.id}
                 continue
             group, way = host.services[0]
-            planes = host.planes[group]
+            bitmaps = host.bitmaps[group]
             for client, home in self.homes.items():
                 bit = 1 << bucket(way, client)
-                new += bool(planes.own & bit)
-                if home == host.id and not planes.claims & bit:
+                new += bool(bitmaps.own & bit)
+                if home == host.id and not bitmaps.claims & bit:
                     self.cut.add(client)
-                elif home != host.id and planes.own & ~planes.fresh & bit:
+                elif home != host.id and bitmaps.own & ~bitmaps.fresh & bit:
                     self.reset.add(client)
         self.dark_ns = 0 if new == len(self.homes) else self.dark_ns + step_ns
         self.darkest_ns = max(self.darkest_ns, self.dark_ns)
@@ -133,7 +133,7 @@ def test_a_drained_server_that_is_removed_and_added_again_serves() -> None:
     assert status(world, 0).view.drained == frozenset()
     roll_out(world, nodes=nodes, voters=nodes)
     wait(world)
-    assert world.hosts[NodeId(3)].planes[0].own.bit_count() == BUCKETS // 4
+    assert world.hosts[NodeId(3)].bitmaps[0].own.bit_count() == BUCKETS // 4
 
 
 @pytest.mark.parametrize("informed", [(0, 1), (0, 1, 2)], ids=["its engine lacks the file", "all have it"])
@@ -152,13 +152,13 @@ def test_a_service_that_comes_or_goes_moves_no_client_of_another() -> None:
     world = formed(Farm(3))
     first, *others = world.file.services
     for services in ((first, Service(0, 0), *others[1:]), (first, *others)):
-        before = tuple(host.planes[0].own for host in world.hosts.values())
+        before = tuple(host.bitmaps[0].own for host in world.hosts.values())
         world.file = replace(world.file, id=ConfigId(world.file.id + 1), services=services)
         world.give_newest(world.hosts)
         until_ns = world.now_ns + 2 * SECOND
         while world.now_ns < until_ns:
             world.run(world.now_ns + MS // 10)
-            assert tuple(host.planes[0].own for host in world.hosts.values()) == before
+            assert tuple(host.bitmaps[0].own for host in world.hosts.values()) == before
         assert world.whole()
 
 
@@ -192,7 +192,7 @@ def test_a_server_that_comes_back_with_the_old_file_owns_nothing_until_it_has_th
     assert status(world, 0).view.config_id == 2, "who is down does not hold the others up"
     world.boot(NodeId(2))
     wait(world, 5 * SECOND)
-    assert status(world, 2).planes[0].own == 0
+    assert status(world, 2).bitmaps[0].own == 0
     assert world.served() == 1.0
     world.give(NodeId(2), world.settings(NodeId(2)))
     wait(world, 3 * SECOND)
@@ -324,7 +324,7 @@ def test_new_servers_that_start_first_do_not_found_a_farm_of_their_own() -> None
         world.give(NodeId(name), world.settings(NodeId(name)))
         world.boot(NodeId(name))
     wait(world, 5 * SECOND)
-    assert all(status(world, name).planes[0].own == 0 for name in (3, 4, 5, 6))
+    assert all(status(world, name).bitmaps[0].own == 0 for name in (3, 4, 5, 6))
     world.give_newest((0, 1, 2))
     wait(world, 5 * SECOND)
     assert world.whole()

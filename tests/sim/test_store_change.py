@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The third vote moves to another store, and the cable fails after each single message of that change in turn."""
+"""The tiebreaker moves to another store, and the cable fails after each single message of that change in turn."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.third_vote import GRANT_NS, StoreAgreement
+from farmd.cluster.protocol.tiebreaker import GRANT_NS, StoreAgreement
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.nodes import BootId, NodeId
@@ -35,7 +35,7 @@ class MovingPair(World):
         self.run(3 * SECOND)
 
     def settings(self, name: NodeId) -> Settings:
-        return replace(super().settings(name), third_vote=True, store=f"file:/{self.file.id}")
+        return replace(super().settings(name), tiebreaker=True, store=f"file:/{self.file.id}")
 
     def _send(self, host: Host, targets: object, send: Send) -> None:
         if self.messages_left != 0:

@@ -10,7 +10,7 @@ import pytest
 from farmd.config.farm.values import TIMINGS, Timing
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
-from tests.sim import heirs, reform, storm
+from tests.sim import reform, storm, successors
 from tests.sim.calm import formed, status, wait
 from tests.sim.takeover import Loss, takeover_ns
 from tests.sim.world import MS, SECOND, SIM_TIMING, Farm, World
@@ -89,7 +89,7 @@ def test_a_change_between_the_extremes_costs_no_lease(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("kind", [storm.Storm, reform.Reform, heirs.Heirs])
+@pytest.mark.parametrize("kind", [storm.Storm, reform.Reform, successors.Successors])
 @pytest.mark.parametrize("corner", CORNERS)
 def test_no_storm_gives_a_bucket_two_owners_and_all_heal(corner: str, kind: type[storm.Storm]) -> None:
     draw = storm.draw_farm if kind is storm.Storm else reform.draw_farm

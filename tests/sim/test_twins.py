@@ -54,7 +54,7 @@ def test_who_was_wrong_to_go_on_alone_shares_with_the_others_by_one_view(number:
     world.hosts[alone].voter_set = voter_set_of_one(alone, known.since)
     world.boot(alone)
     wait(world, 3 * SECOND)
-    assert all(world.hosts[node].planes[0].own for node in world.nodes)
+    assert all(world.hosts[node].bitmaps[0].own for node in world.nodes)
 
     before = len(world.events)
     world.network.cut.clear()

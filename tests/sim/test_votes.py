@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two servers and a store as their third vote: never two that serve one client, and one that goes on."""
+"""Two servers and a store as their tiebreaker: never two that serve one client, and one that goes on."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.cluster.protocol.third_vote import GrantVote, ThirdVote, VoteCommand, VoteRecord
+from farmd.cluster.protocol.tiebreaker import GrantVote, Tiebreaker, VoteCommand, VoteRecord
 from farmd.cluster.protocol.values.requests import Leave, SetWeight
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.buckets import ALL_BUCKETS
@@ -25,10 +25,10 @@ BOTH_WAYS = {(N0, N1), (N1, N0)}
 
 
 class Pair(VotingWorld):
-    """Two nodes that know of the third vote."""
+    """Two nodes that know of the tiebreaker."""
 
     def settings(self, name: NodeId) -> Settings:
-        return replace(super().settings(name), third_vote=len(self.file.nodes) == 2)
+        return replace(super().settings(name), tiebreaker=len(self.file.nodes) == 2)
 
 
 def pair(seed: int = 1, kind: type[Pair] = Pair) -> Pair:
@@ -43,7 +43,7 @@ def test_the_survivor_serves_everything_and_stays_exclusive() -> None:
     world = pair()
     world.power_off(N0)
     wait(world, world.farm.timing.promise_ns + 100 * MS)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
     assert status(world, 1).exclusive
     wait(world, 60 * SECOND)
     assert world.served() == 1.0
@@ -55,19 +55,19 @@ def test_the_vote_is_for_the_node_whose_cable_is_in(seed: int) -> None:
     world.network.cut |= BOTH_WAYS
     world.service(lost, False)
     wait(world, 3 * SECOND)
-    assert status(world, well).planes[0].own == ALL_BUCKETS
+    assert status(world, well).bitmaps[0].own == ALL_BUCKETS
 
 
 def test_a_lone_node_that_clients_cannot_reach_gives_the_vote_to_its_peer() -> None:
     world = pair()
     world.power_off(N1)
     wait(world, 2 * SECOND)
-    assert status(world, 0).planes[0].own == ALL_BUCKETS
+    assert status(world, 0).bitmaps[0].own == ALL_BUCKETS
     world.network.cut |= BOTH_WAYS
     world.service(N0, False)
     world.boot(N1)
     wait(world, 15 * SECOND)
-    assert status(world, 1).planes[0].own == ALL_BUCKETS
+    assert status(world, 1).bitmaps[0].own == ALL_BUCKETS
 
 
 def test_the_survivor_gets_the_clients_of_a_module_that_ran_on_the_other_node() -> None:
@@ -91,7 +91,7 @@ def test_of_two_that_lose_each_other_one_serves_everything_and_the_other_nothing
         wait(world, 100 * MS)
         if world.now_ns > 5 * SECOND:
             assert world.served() == 1.0
-    own = sorted(status(world, name).planes[0].own.bit_count() for name in (0, 1))
+    own = sorted(status(world, name).bitmaps[0].own.bit_count() for name in (0, 1))
     assert own == [0, 4096]
     world.network.cut.clear()
     wait(world, 8 * SECOND)
@@ -99,15 +99,15 @@ def test_of_two_that_lose_each_other_one_serves_everything_and_the_other_nothing
     assert world.store.record.holder not in (N0, N1), "who does not need it gives it back"
 
 
-@pytest.mark.parametrize("hindered", [N0, N1])
-def test_who_cannot_serve_everything_lets_the_other_one_go_on(hindered: NodeId) -> None:
+@pytest.mark.parametrize("unavailable", [N0, N1])
+def test_who_cannot_serve_everything_lets_the_other_one_go_on(unavailable: NodeId) -> None:
     for seed in range(5):
         world = pair(seed)
-        world.hinder(hindered, 0, count=1)
+        world.mark_unavailable(unavailable, 0, count=1)
         wait(world, SECOND)
         world.network.cut |= BOTH_WAYS
         wait(world, 3 * SECOND)
-        assert world.store.record.holder == 1 - hindered
+        assert world.store.record.holder == 1 - unavailable
 
 
 @pytest.mark.parametrize("offset_ms", [0, 50, 200, 500, 1000])
@@ -121,7 +121,7 @@ def test_who_lacks_the_data_lets_the_other_one_go_on(offset_ms: int) -> None:
     world.give_way(holder)
     wait(world, SECOND)
     assert world.store.record.holder == 1 - holder
-    assert status(world, 1 - holder).planes[0].own == ALL_BUCKETS
+    assert status(world, 1 - holder).bitmaps[0].own == ALL_BUCKETS
     wait(world, 15 * SECOND)
     assert world.store.record.holder == 1 - holder
 
@@ -184,7 +184,7 @@ def test_who_serves_alone_and_leaves_closes_before_the_other_one_may_begin(seed:
     assert world.served() == 1.0
 
 
-def test_an_heir_of_one_that_serves_alone_keeps_the_vote() -> None:
+def test_a_successor_of_one_that_serves_alone_keeps_the_vote() -> None:
     world = pair()
     world.power_off(N0)
     wait(world, 3 * SECOND)
@@ -261,7 +261,7 @@ def test_who_was_taken_out_does_not_go_on_by_the_old_vote(out: NodeId) -> None:
     world.boot(out)
     wait(world, 15 * SECOND)
     assert world.served() == 1.0
-    assert status(world, out).planes[0].own == 0
+    assert status(world, out).bitmaps[0].own == 0
 
 
 def join(step: int) -> None:
@@ -335,7 +335,7 @@ def test_never_two_for_one_client_whatever_happens() -> None:
     assert all(heals(seed) for seed in range(20))
 
 
-class Hasty(ThirdVote):
+class Hasty(Tiebreaker):
     """Writes over the other's record without waiting for the end of its grant."""
 
     def _learn(self, now_ns: int, record: VoteRecord) -> None:
@@ -343,7 +343,7 @@ class Hasty(ThirdVote):
         self._seen_ns = -(1 << 62)
 
 
-class Late(ThirdVote):
+class Late(Tiebreaker):
     """Counts its grant from the answer, not from the question."""
 
     def wrote(self, now_ns: int, done: bool) -> list[VoteCommand]:
@@ -351,7 +351,7 @@ class Late(ThirdVote):
         return super().wrote(now_ns, done)
 
 
-class Greedy(ThirdVote):
+class Greedy(Tiebreaker):
     """Frees the record before its engine has given up the grant."""
 
     def step(self, now_ns: int) -> list[VoteCommand]:
@@ -377,7 +377,7 @@ def test_a_late_answer_grants_no_more_than_an_early_one() -> None:
 
 @pytest.mark.parametrize(("mutant", "history"), [(Hasty, storm), (Late, cut_off_later), (Greedy, storm)])
 def test_without_one_of_the_rules_two_serve_one_client(
-    mutant: type[ThirdVote], history: Callable[[int, type[Pair]], object]
+    mutant: type[Tiebreaker], history: Callable[[int, type[Pair]], object]
 ) -> None:
     class Wrong(Pair):
         keeper = mutant

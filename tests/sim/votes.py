@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The store of the third vote in the simulator, and each server's farmd that asks it, with the shipped code.
+"""The tiebreaker in the simulator, and each server's farmd that asks it, with the shipped code.
 
 The store may be slow, away, or answer after the one who asked has given up; and a write may be done long after that.
 """
@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from farmd.cluster.protocol.handover import Handover
-from farmd.cluster.protocol.third_vote import (
+from farmd.cluster.protocol.tiebreaker import (
     WAY_NS,
     GrantVote,
     ReadVote,
-    ThirdVote,
+    Tiebreaker,
     VoteCommand,
     VoteRecord,
     WriteVote,
@@ -48,15 +48,15 @@ class Store:
 
 
 class VotingWorld(World):
-    """A farm of two whose third vote is a store."""
+    """A farm of two whose tiebreaker is a store."""
 
-    keeper = ThirdVote
+    keeper = Tiebreaker
     """Mutants put another one here."""
 
     def __init__(self, seed: int, farm: Farm) -> None:
         super().__init__(seed, farm)
         self.store = Store()
-        self.voices: dict[NodeId, ThirdVote] = {}
+        self.voices: dict[NodeId, Tiebreaker] = {}
         self.wanted: dict[NodeId, bool] = {}
 
     def boot(self, name: NodeId, handover: Handover | None = None) -> None:
@@ -85,7 +85,7 @@ class VotingWorld(World):
                 if (voice := self.voices.get(host.id)) is not None:
                     self.at(self.now_ns + MS, self._want, host, voice, one.wanted)
 
-    def _want(self, host: Host, voice: ThirdVote, wanted: bool) -> None:
+    def _want(self, host: Host, voice: Tiebreaker, wanted: bool) -> None:
         if self.voices.get(host.id) is voice:
             self._carry_out(host, voice, voice.want(self._local(host.id), wanted))
 
@@ -95,12 +95,12 @@ class VotingWorld(World):
             self.at(self.now_ns + MS, self._find, name, voice, True)
             self.at(self.now_ns + WAY_NS + 2 * MS, self._find, name, voice, False)
 
-    def _find(self, name: NodeId, voice: ThirdVote, gives_way: bool) -> None:
+    def _find(self, name: NodeId, voice: Tiebreaker, gives_way: bool) -> None:
         if self.voices.get(name) is voice:
             commands = voice.want(self._local(name), self.wanted[name], gives_way=gives_way)
             self._carry_out(self.hosts[name], voice, commands)
 
-    def _carry_out(self, host: Host, voice: ThirdVote, commands: Sequence[VoteCommand]) -> None:
+    def _carry_out(self, host: Host, voice: Tiebreaker, commands: Sequence[VoteCommand]) -> None:
         """The shell: in order, and each grant has reached the engine before anything else is done."""
         for place, command in enumerate(commands):
             if isinstance(command, GrantVote):
@@ -115,29 +115,31 @@ class VotingWorld(World):
         if wake_ns < FAR_NS:
             self.at(max(self.now_ns + MS, host.clock.true(wake_ns)), self._wake_voice, host, voice)
 
-    def _go_on(self, host: Host, voice: ThirdVote, commands: Sequence[VoteCommand]) -> None:
+    def _go_on(self, host: Host, voice: Tiebreaker, commands: Sequence[VoteCommand]) -> None:
         if self.voices.get(host.id) is voice:
             self._carry_out(host, voice, commands)
 
-    def _wake_voice(self, host: Host, voice: ThirdVote) -> None:
+    def _wake_voice(self, host: Host, voice: Tiebreaker) -> None:
         if self.voices.get(host.id) is voice and (commands := voice.step(self._local(host.id))):
             self._carry_out(host, voice, commands)
 
     # ---- the way to the store and back ----
 
-    def _ask(self, host: Host, voice: ThirdVote, command: ReadVote | WriteVote) -> None:
+    def _ask(self, host: Host, voice: Tiebreaker, command: ReadVote | WriteVote) -> None:
         open_question = [True]
         self.at(self.now_ns + PATIENCE_NS, self._settle, host, voice, open_question, None)
         if host.id not in self.store.away and self.random.random() >= self.store.loss:
             self.at(self.now_ns + self._way_ns(), self._at_store, host, voice, open_question, command)
 
-    def _at_store(self, host: Host, voice: ThirdVote, open_question: list[bool], command: ReadVote | WriteVote) -> None:
+    def _at_store(
+        self, host: Host, voice: Tiebreaker, open_question: list[bool], command: ReadVote | WriteVote
+    ) -> None:
         answer = self.store.record if isinstance(command, ReadVote) else self.store.swap(command)
         if host.id not in self.store.away and self.random.random() >= self.store.loss:
             self.at(self.now_ns + self._way_ns(), self._settle, host, voice, open_question, answer)
 
     def _settle(
-        self, host: Host, voice: ThirdVote, open_question: list[bool], answer: VoteRecord | bool | None
+        self, host: Host, voice: Tiebreaker, open_question: list[bool], answer: VoteRecord | bool | None
     ) -> None:
         if not open_question[0] or self.voices.get(host.id) is not voice:
             return

@@ -23,19 +23,19 @@ from farmd.cluster.protocol.values.commands import (
     Happened,
     Remember,
     Send,
+    WriteBitmaps,
     WriteLease,
-    WritePlanes,
     WriteTables,
 )
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.requests import Request, SetWeight
 from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Profile, Timing
+from farmd.model.bitmaps import CLOSED
 from farmd.model.buckets import BUCKETS
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId, Role
 from farmd.model.placement import Placed
-from farmd.model.planes import CLOSED
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_CONFIG, ConfigId, VoterSet, weights_table
 from tests.sim.host import Clock, Host, Service
@@ -130,7 +130,7 @@ class World:
         self.mid_stall = 0.0
         """Chance that a host stalls between two commands."""
         self.interrupted: set[NodeId] = set()
-        """These stall once, in the middle of what they do when they next change their planes."""
+        """These stall once, in the middle of what they do when they next change their bitmaps."""
         self.failing = 0.0
         self.drop_backlog = True
         self._queue: list[tuple[int, int, Callable[..., None], tuple[object, ...]]] = []
@@ -223,7 +223,7 @@ class World:
     def hand_over(self, name: NodeId, gap_ns: int) -> bool:
         """Another engine takes the running one's place, which ends; nothing is heard of them for `gap_ns`."""
         node, host = self._running(name), self.hosts[name]
-        handover = node.bequeath() if node is not None and not host.postponed else None
+        handover = node.export_state() if node is not None and not host.postponed else None
         if handover is None:
             return False
         self.crash(name)
@@ -231,9 +231,9 @@ class World:
         return True
 
     def inherit(self, host: Host, boots: int, handover: str) -> None:
-        """The heir begins, if nobody else has.
+        """The successor begins, if nobody else has.
 
-        An heir fails that has no file for the filter's tables, and the daemon starts an engine that knows nothing.
+        A successor fails that has no file for the filter's tables, and the daemon starts an engine that knows nothing.
         """
         if host.boots == boots and host.node is None:
             last_word = Handover(json.loads(handover))
@@ -282,7 +282,7 @@ class World:
             self._execute(host, node.remembered(self._local(host.id), voter_set))
 
     def crash(self, name: NodeId) -> None:
-        """Kill the engine; planes and lease stay in the kernel."""
+        """Kill the engine; bitmaps and lease stay in the kernel."""
         host = self.hosts[name]
         host.node = None
         host.wake_ns = 0
@@ -296,7 +296,7 @@ class World:
         In one case of four it cannot close the filter either.
         """
         if self.random.random() < 0.75:
-            host.planes = (CLOSED,) * self.farm.groups
+            host.bitmaps = (CLOSED,) * self.farm.groups
             host.deadline_ns = 0
         self.crash(host.id)
         self.at(self.now_ns + SECOND, self.boot, host.id)
@@ -305,19 +305,19 @@ class World:
         """Engine and kernel are gone."""
         self.crash(name)
         host = self.hosts[name]
-        host.boots += 1  # An heir that was on its way is gone as well.
-        host.planes = (CLOSED,) * self.farm.groups
+        host.boots += 1  # A successor that was on its way is gone as well.
+        host.bitmaps = (CLOSED,) * self.farm.groups
         host.deadline_ns = 0
 
     def clone(self, name: NodeId) -> None:
         """Another server with the same disk takes this one's address. The kernel of the old one still has its lease."""
         self.crash(name)
         host = self.hosts[name]
-        host.boots += 1  # An heir that was on its way is cut off as well.
+        host.boots += 1  # A successor that was on its way is cut off as well.
         self.cut_off.append(host)
         closed = (CLOSED,) * self.farm.groups
         self.hosts[name] = replace(
-            host, planes=closed, deadline_ns=0, files=dict(host.files), backlog=[], dozed=[], postponed=[]
+            host, bitmaps=closed, deadline_ns=0, files=dict(host.files), backlog=[], dozed=[], postponed=[]
         )
         self.boot(name)
 
@@ -346,19 +346,20 @@ class World:
         if (node := self._running(name)) is not None:
             self._execute(self.hosts[name], node.service(self._local(name), usable))
 
-    def hinder(
+    def mark_unavailable(
         self,
         name: NodeId,
         group: int,
         count: int,
-        hindrance: Unavailability = Unavailability.NO_LISTENER,
+        unavailability: Unavailability = Unavailability.NO_LISTENER,
         *,
         is_commanded: bool = False,
     ) -> None:
         """So many rules of a group have nobody who listens on this node; 0 or False: all are well."""
         if (node := self._running(name)) is not None:
             self._execute(
-                self.hosts[name], node.hinder(self._local(name), group, hindrance, count, is_commanded=is_commanded)
+                self.hosts[name],
+                node.mark_unavailable(self._local(name), group, unavailability, count, is_commanded=is_commanded),
             )
 
     def _running(self, name: NodeId) -> Node | None:
@@ -432,8 +433,8 @@ class World:
                 self._send(host, everybody if command.to is None else (command.to,), command)
                 continue
             changed = True
-            if isinstance(command, WritePlanes):
-                host.planes = command.planes
+            if isinstance(command, WriteBitmaps):
+                host.bitmaps = command.bitmaps
                 self._check(host)
             elif isinstance(command, WriteLease):
                 host.deadline_ns = host.clock.true(command.deadline_ns) if command.deadline_ns else 0
@@ -481,7 +482,7 @@ class World:
     def _broken_off(self, host: Host, commands: list[Command] | list[object]) -> int | None:
         """At which command a host that is to be interrupted stalls."""
         kinds = {type(command) for command in commands}
-        if host.id not in self.interrupted or not {Send, WritePlanes} <= kinds:
+        if host.id not in self.interrupted or not {Send, WriteBitmaps} <= kinds:
             return None
         self.interrupted.remove(host.id)
         return self.random.randrange(1, len(commands))
@@ -548,7 +549,7 @@ class World:
 
     def _check(self, host: Host) -> None:
         """At most one node accepts any bucket at this instant; of a database, nobody else even ends connections."""
-        if host.open_planes(self.now_ns) is None or self.is_torn or self.farm.profile is Profile.AVAILABLE:
+        if host.open_bitmaps(self.now_ns) is None or self.is_torn or self.farm.profile is Profile.AVAILABLE:
             return
         for other in (*self.hosts.values(), *self.cut_off):
             if other is host or other.deadline_ns <= self.now_ns:
@@ -571,12 +572,12 @@ class World:
         return self.open_now().bit_count() / BUCKETS
 
     def open_now(self) -> int:
-        """The plane of group 0's buckets that somebody accepts now."""
-        plane = 0
+        """The bitmap of group 0's buckets that somebody accepts now."""
+        bitmap = 0
         for host in self.hosts.values():
             if host.deadline_ns > self.now_ns:
-                plane |= host.planes[0].own
-        return plane
+                bitmap |= host.bitmaps[0].own
+        return bitmap
 
     def whole(self) -> bool:
         """Every running node is in one started view, and every bucket of every group is served."""
@@ -596,6 +597,6 @@ class World:
         opened = [0] * len(file.groups)
         for host in self.hosts.values():
             if host.id in file.everyone:
-                for group, own in enumerate(host.open_planes(self.now_ns) or ()):
+                for group, own in enumerate(host.open_bitmaps(self.now_ns) or ()):
                     opened[group] |= own
-        return len(views) == 1 and all(plane.bit_count() == BUCKETS for plane in opened)
+        return len(views) == 1 and all(bitmap.bit_count() == BUCKETS for bitmap in opened)

@@ -10,9 +10,9 @@ from pathlib import Path
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Member, Profile
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.nodes import BootId, MemberState, NodeId, Role
-from farmd.model.planes import Planes
 from farmd.model.rules import Affinity, Group, Protocol, Rule
 from farmd.model.view import Ballot, ConfigId, View, successor, weights_table
 
@@ -75,7 +75,9 @@ def view(members: frozenset[NodeId] = frozenset(NODES), drained: frozenset[NodeI
 
 def report(the_view: View | None, *, deadline_ns: int = 10**12, exclusive: bool = True) -> EngineReport:
     """What the engine of node 0 would say at instant 10**12 - 4 * 10**8 of its clock."""
-    planes = (Planes(), Planes()) if the_view is None else tuple(Planes(own=own) for own in the_view.shares(NODES[0]))
+    bitmaps = (
+        (Bitmaps(), Bitmaps()) if the_view is None else tuple(Bitmaps(own=own) for own in the_view.shares(NODES[0]))
+    )
     return EngineReport(
         at_ns=10**12 - 4 * 10**8,
         pid=1,
@@ -87,7 +89,7 @@ def report(the_view: View | None, *, deadline_ns: int = 10**12, exclusive: bool 
         started=True,
         view_since_ns=10**9,
         deadline_ns=deadline_ns,
-        planes=planes,
+        bitmaps=bitmaps,
         peers=tuple(
             PeerReport(node, MemberState.UP, 10**9, 10**12 - 5 * 10**8, 10 * node, 0, (FILE,)) for node in NODES
         ),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Accepts connections where strangers may connect, so that they use up neither memory nor descriptors."""
+"""Accepts connections where unauthenticated clients may connect, so that they use up neither memory nor descriptors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 BACKLOG = 1024
 """Callers that wait in the kernel. When it is full nobody gets through, whoever filled it."""
-MAX_STRANGERS = 64
+MAX_UNAUTHENTICATED = 64
 """The most callers that have not been let in yet. With TLS each costs 256 KiB, even before it has sent a byte."""
 _AT_ONCE = 16
 """Connections that are accepted in one turn of the event loop."""
@@ -23,15 +23,16 @@ _NO_DESCRIPTORS_S = 0.2
 class Acceptor:
     """Accepts connections from `begin` to `end`, and hands each to `let_in`.
 
-    A caller is a stranger until `let_in` returns. When there are too many strangers, the oldest one of the address with
-    the most strangers is cut off: so one host that opens thousands of connections keeps no other host out.
+    A caller is unauthenticated until `let_in` returns. When there are too many unauthenticated clients, the oldest one
+    of the address with the most unauthenticated clients is cut off: so one host that opens thousands of connections
+    keeps no other host out.
     """
 
     def __init__(self, listener: socket.socket, let_in: Callable[[socket.socket], Awaitable[object]]) -> None:
         """`listener` must not block, and stays the caller's. `let_in` may raise OSError: that connection has ended."""
         self._listener = listener
         self._let_in = let_in
-        self._strangers: dict[asyncio.Task[None], tuple[socket.socket, str]] = {}
+        self._unauthenticated: dict[asyncio.Task[None], tuple[socket.socket, str]] = {}
         self._cut = 0
         self._retry: asyncio.TimerHandle | None = None
 
@@ -44,12 +45,12 @@ class Acceptor:
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
 
     async def end(self, patience_s: float) -> None:
-        """Accept no more. Wait `patience_s`, then cut off the callers that are still strangers."""
+        """Accept no more. Wait `patience_s`, then cut off the callers that are still unauthenticated."""
         asyncio.get_running_loop().remove_reader(self._listener.fileno())
         if self._retry is not None:
             self._retry.cancel()
         await asyncio.sleep(patience_s)
-        for caller, _ in self._strangers.values():
+        for caller, _ in self._unauthenticated.values():
             _cut_off(caller)
 
     def _accept(self) -> None:
@@ -64,10 +65,10 @@ class Acceptor:
                 self._retry = loop.call_later(_NO_DESCRIPTORS_S, self._listen)
                 return
             caller.setblocking(False)
-            task = loop.create_task(self._welcome(caller), name="a stranger")
-            self._strangers[task] = (caller, address[0] if address else "")
+            task = loop.create_task(self._welcome(caller), name="an unauthenticated client")
+            self._unauthenticated[task] = (caller, address[0] if address else "")
             task.add_done_callback(self._forget)
-            if len(self._strangers) > MAX_STRANGERS:
+            if len(self._unauthenticated) > MAX_UNAUTHENTICATED:
                 self._make_room()
 
     async def _welcome(self, caller: socket.socket) -> None:
@@ -75,14 +76,14 @@ class Acceptor:
             await self._let_in(caller)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
-        self._strangers.pop(task, None)
+        self._unauthenticated.pop(task, None)
 
     def _make_room(self) -> None:
-        busiest = Counter(address for _, address in self._strangers.values()).most_common(1)[0][0]
-        task = next(task for task, (_, address) in self._strangers.items() if address == busiest)
-        _cut_off(self._strangers.pop(task)[0])
+        busiest = Counter(address for _, address in self._unauthenticated.values()).most_common(1)[0][0]
+        task = next(task for task, (_, address) in self._unauthenticated.items() if address == busiest)
+        _cut_off(self._unauthenticated.pop(task)[0])
         self._cut += 1
-        if self._cut % MAX_STRANGERS == 0:
+        if self._cut % MAX_UNAUTHENTICATED == 0:
             # Ended TLS connections leave reference cycles. Python alone would let hundreds of megabytes pile up.
             gc.collect()
 

@@ -57,7 +57,7 @@ class HttpLine:
         http = self._http
         fields = {"Host": "farmd", "Content-Length": str(len(body))} | dict(headers)
         try:
-            # latin-1 keeps every byte: a stranger's header may have any.
+            # latin-1 keeps every byte: an unauthenticated client's header may have any.
             values = [(name.encode(), value.encode("latin-1")) for name, value in fields.items()]
             request = h11.Request(method=method, target=target, headers=values)
             pieces = [http.send(request), http.send(h11.Data(data=body)), http.send(h11.EndOfMessage())]

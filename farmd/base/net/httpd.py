@@ -42,19 +42,20 @@ _PASSED_ON = "FARMD_LISTENERS"
 
 @dataclass(frozen=True, slots=True)
 class ClientLimits:
-    """What strangers may take where anybody can connect."""
+    """What unauthenticated clients may take where anybody can connect."""
 
     connections: int = 64
     """When one more comes, another is closed: the oldest of the address (or local user) that has the most connections.
-    One that waits for an answer is spared, unless its address has over a quarter of all connections. So a stranger who
-    holds connections open keeps nobody out."""
+    One that waits for an answer is spared, unless its address has over a quarter of all connections. So an
+    unauthenticated client that holds connections open keeps nobody out."""
     patience_s: float = 3.0
     """For a whole connection, answer included."""
     head_bytes: int = 2048
     """The longest request line with its headers. Parsing so much costs about as much as answering a short request."""
     waits_for_answers: bool = False
     """An answer may take any time, and a connection may be used again. `patience_s` then limits only how long a client
-    may send no request. Without this a connection gets one answer: else a stranger could ask for thousands at once."""
+    may send no request. Without this a connection gets one answer: else an unauthenticated client could ask for
+    thousands at once."""
 
 
 class HttpServer:
@@ -83,7 +84,7 @@ class HttpServer:
             interface="asgi3",
             proxy_headers=False,
             log_config=None,
-            log_level="error",  # Strangers must not be able to fill the log.
+            log_level="error",  # Unauthenticated clients must not be able to fill the log.
         )
         self._config.load()
         logging.getLogger("uvicorn.error").addFilter(_is_no_cut)
@@ -123,7 +124,7 @@ def _is_no_cut(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError | ClientDisconnect))
 
 
-class _StrangersParser(h11.Connection):
+class _LimitedParser(h11.Connection):
     """Refuses requests that are cheap to send and dear to parse: long ones, and those in many small chunks."""
 
     def __init__(self, head_bytes: int) -> None:
@@ -149,7 +150,7 @@ class _Connection(H11Protocol):
         super().__init__(config, state, {})
         self._limits = limits
         if limits is not None:
-            self.conn = _StrangersParser(limits.head_bytes)
+            self.conn = _LimitedParser(limits.head_bytes)
         self._end: asyncio.TimerHandle | None = None
         self._seen: object = None
         self.caller = ""
@@ -173,7 +174,7 @@ class _Connection(H11Protocol):
             self.caller = self.client[0]
         if self._limits is None:
             return
-        self._end = self.loop.call_later(self._limits.patience_s, self._judge)
+        self._end = self.loop.call_later(self._limits.patience_s, self._check_progress)
         most = self._limits.connections
         if len(self.connections) > most and len(others := self._others()) >= most:
             self._close_one_of(others)
@@ -205,11 +206,11 @@ class _Connection(H11Protocol):
             if len(large) >= _MOST_LARGE_BODIES:
                 self._close_one_of(large)
 
-    def _judge(self) -> None:
+    def _check_progress(self) -> None:
         assert self._limits is not None
         has_asked, self._seen = self.cycle is not self._seen, self.cycle
         if self._limits.waits_for_answers and (self.is_answering or has_asked):
-            self._end = self.loop.call_later(self._limits.patience_s, self._judge)
+            self._end = self.loop.call_later(self._limits.patience_s, self._check_progress)
         else:
             self.transport.abort()
 

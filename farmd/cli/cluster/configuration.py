@@ -42,7 +42,7 @@ def apply(
 ) -> None:
     """Bring this node's farm.toml and modules to all nodes.
 
-    First every node that can be reached checks the files. If the files have a mistake, nothing changes. No connection
+    First every node that can be reached checks the files. If the files have an error, nothing changes. No connection
     is reset, unless `farmctl diff` says so. A node that is off gets the files before it serves again.
     """
     session.follow(change.apply(session, farm_toml=_text(file), confirm_s=confirm, alone=alone))
@@ -50,7 +50,7 @@ def apply(
 
 @verb(any_node=True)
 def diff(session: Session, file: FileArgument = None) -> None:
-    """Show what `farmctl apply` would change, and all mistakes."""
+    """Show what `farmctl apply` would change, and all errors."""
     answer = change.patient_client(session).compare_configuration(farm_toml=_text(file))
     others = [
         f"{name} has loaded other files, which `farmctl apply` here replaces. See `farmctl --node {name} diff`"

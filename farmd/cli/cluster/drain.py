@@ -14,7 +14,7 @@ from farmd.cli.session import Session, verb
 from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
-from farmd.operations.undrain import undrain_node, warn_of_old_copies
+from farmd.operations.undrain import undrain_node, warn_of_old_replicas
 
 
 @verb(any_node=True)
@@ -68,7 +68,7 @@ def undrain(
     NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
     terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
     """
-    if alone and session.follow(warn_of_old_copies(session.client(), node)) and not yes and sys.stdin.isatty():
+    if alone and session.follow(warn_of_old_replicas(session.client(), node)) and not yes and sys.stdin.isatty():
         agree("Go on?")
     session.follow(undrain_node(session, node, alone=alone))
 
@@ -112,7 +112,7 @@ def reload(session: Session) -> None:
 
     For any other change run `farmctl apply` instead, which sends the files to all nodes. If you only reload such a
     change, it becomes active when every node has the same files. Until then `farmctl status` names the nodes that
-    lack them. A file with a mistake changes nothing. If farmd restarts at once, this command waits until it answers.
+    lack them. A file with an error changes nothing. If farmd restarts at once, this command waits until it answers.
 
     farmd may have undone your edit already, for example because it could not start with it. Then this command fails,
     and names the file in which farmd has saved the edit, such as farm.toml.edited.

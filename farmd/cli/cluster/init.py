@@ -218,7 +218,7 @@ def join(
     filters = not witness and meeting.delivery != Delivery.EXTERNAL
     if filters and meeting.delivery is not None and network.is_behind_router(there):
         raise NEW_SERVER_BEHIND_ROUTER.error(delivery=meeting.delivery, new=own, member=there)
-    _judge(examine.bare() if filters else host.judge_without_filter(ask_host.ask(examine.PINS)))
+    _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
     _stop_web()
@@ -384,13 +384,13 @@ def _examine() -> None:
     from farmd.joining import founding
 
     try:
-        _judge(examine.examine(_written()))
+        _refuse_failures(examine.examine(_written()))
     except Refused:
         founding.remove(founding.FOLDER)
         raise
 
 
-def _judge(findings: Iterable[Diagnosis]) -> None:
+def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
     """Raises Refused if a finding says that this server cannot serve."""
     from farmd.doctor.finding import Level
 

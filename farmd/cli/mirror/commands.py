@@ -60,7 +60,7 @@ ArbiterOption = Annotated[
     str,
     typer.Option(
         "--arbiter",
-        help="Who decides which copy counts: operator (a person), witness:HOST:PORT, file:/PATH, "
+        help="Who decides which replica counts: operator (a person), witness:HOST:PORT, file:/PATH, "
         "https://HOST/BUCKET, etcd://HOST:2379",
     ),
 ]
@@ -172,22 +172,22 @@ def cover(
 ) -> None:
     """Hide mirrored directories, so that no write bypasses the mirror.
 
-    farmd's package runs this command at boot, before services start. Without the cover, what a service writes there
-    would be on this server only. When this node is primary, the mirror is mounted above the cover.
+    farmd's package runs this command at boot, before services start. Without the guard mount, what a service writes
+    there would be on this server only. When this node is primary, the mirror is mounted above the guard mount.
 
-    If a directory had no cover, its mirror's next resync compares everything. With `--at-boot` that holds only in
+    If a directory had no guard mount, its mirror's next resync compares everything. With `--at-boot` that holds only in
     two cases: the mirror or its agent had been stopped before the shutdown, or the agent never ran between two boots.
     """
-    from farmd.mirror.datapath.directories import cover_all, flag_uncovered_copies
+    from farmd.mirror.datapath.directories import flag_unguarded_replicas, guard_all
 
     for name in mirror_names(state):
-        with suppress(FarmError):  # `cover_all` reports it.
+        with suppress(FarmError):  # `guard_all` reports it.
             load(state / name)  # This migrates the settings of release a8d736c1, if farmd has not yet.
-    flag_uncovered_copies(state.resolve(), at_boot=at_boot)
-    found = list(cover_all(state.resolve()))
-    covered = [path for path, error in found if error is None]
-    session.emit("Covers", {"paths": covered}, "\n".join(f"{path} is covered" for path in covered))
-    if failed := [f"{path} is not covered: {_without_subject(error, path)}" for path, error in found if error]:
+    flag_unguarded_replicas(state.resolve(), at_boot=at_boot)
+    found = list(guard_all(state.resolve()))
+    guarded = [path for path, error in found if error is None]
+    session.emit("Covers", {"paths": guarded}, "\n".join(f"{path} is guarded" for path in guarded))
+    if failed := [f"{path} is not guarded: {_without_subject(error, path)}" for path, error in found if error]:
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
@@ -195,12 +195,12 @@ def cover(
 def remove(
     session: Session,
     name: MirrorArgument,
-    force: Annotated[bool, typer.Option("--force", help="Even if this copy is half-synced")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Even if this replica is half-synced")] = False,
 ) -> None:
     """Forget this node's part of a stopped mirror. Its directories become ordinary ones again, with their files.
 
-    The other node keeps its part, and goes on without this one. Refused if this copy is half-synced: its files may be
-    a mixture of old and new ones.
+    The other node keeps its part, and goes on without this one. Refused if this replica is half-synced: its files may
+    be a mixture of old and new ones.
     """
     _command(session, name, "remove", {"force": True} if force else {})
 
@@ -209,7 +209,7 @@ def remove(
 def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False) -> None:
     """Stop this node's part of the mirror.
 
-    A primary first flushes all writes to its disk. If the copies are in sync, the other node flushes them too. A
+    A primary first flushes all writes to its disk. If the replicas are in sync, the other node flushes them too. A
     primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A secondary refuses to
     stop if the primary would be unable to go on without it; --force overrules that.
     """
@@ -230,7 +230,7 @@ def status(
         ),
     ] = False,
 ) -> None:
-    """Show who is primary, and whether both copies are equal."""
+    """Show who is primary, and whether both replicas are equal."""
     client = _client(session)
     answer = client.mirror(name) if name else client.mirrors()
     found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
@@ -263,7 +263,7 @@ def promote(
 ) -> None:
     """Make this node primary, so that programs can use its directory.
 
-    Refused if farmd knows that this copy lacks writes; the refusal says what would be lost. With the default arbiter
+    Refused if farmd knows that this replica lacks writes; the refusal says what would be lost. With the default arbiter
     (`operator`) farmd may not know it: if the other node is not connected, first make sure that it is switched off.
     For a new mirror, run it with `--accept first` on the node that has the files.
     """
@@ -307,7 +307,7 @@ def resync(
     give_up: Annotated[
         bool,
         typer.Option(
-            "--give-up", help="On a node that is not primary: lose its own changes, and take the other node's copy"
+            "--give-up", help="On a node that is not primary: lose its own changes, and take the other node's replica"
         ),
     ] = False,
     wait: float = math.inf,
@@ -318,7 +318,7 @@ def resync(
         ),
     ] = None,
 ) -> None:
-    """On the primary: make the other copy equal to this one.
+    """On the primary: make the other replica equal to this one.
 
     Everything is compared, and what differs is sent. After a split brain, run it with `--give-up` on the node whose
     changes you give up. Those changes are lost.

@@ -19,7 +19,7 @@ def summary(data: dict[str, Any]) -> str:
     if not data["node"]:  # The mirror's settings cannot be read.
         return f"{data['name']}  {data['role'].upper()}  {data['why']}"
     lines = [f"{data['name']}  node {data['node']}  {data['role'].upper()}  {data['why']}"]
-    lines += _directories(data) + _copies(data)
+    lines += _directories(data) + _replicas(data)
     if data["exclude"]:
         lines.append(f"  excluded    {', '.join(data['exclude'])}")
     if "cover_trouble" in data:
@@ -55,11 +55,11 @@ def link_warnings(data: dict[str, Any]) -> list[str]:
     return [str(LINK_LEAVES_MIRROR(mirror=data["name"], folders=data["outside"]))]
 
 
-def _copies(data: dict[str, Any]) -> list[str]:
-    """Where people can read this node's copy. On the primary that is the directory itself."""
+def _replicas(data: dict[str, Any]) -> list[str]:
+    """Where people can read this node's replica. On the primary that is the directory itself."""
     places = data.get("copies", {}).values()
-    copy = [f"  copy here   {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
-    return [*copy, *(f"  set aside   {place}" for place in data.get("set_aside", ()))]
+    replica = [f"  replica at  {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
+    return [*replica, *(f"  set aside   {place}" for place in data.get("set_aside", ()))]
 
 
 def _directories(data: dict[str, Any]) -> list[str]:
@@ -83,7 +83,7 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = (
-            "After `start` this node becomes a copy as soon as the other node is primary. What is in "
+            "After `start` this node becomes the standby as soon as the other node is primary. What is in "
             f"{listed([str(path) for path in config.paths])} now is then set aside, and replaced."
         )
         return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
@@ -169,7 +169,7 @@ def findings(what: str, result: dict[str, Any]) -> str:
     lines = [f"{one['kind']}: {one['path'] or '.'}" for one in result["findings"]]
     compared = f"{counted(counters['files_seen'], 'name')} compared"
     if what == "verify":
-        verdict = "both copies are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
+        verdict = "both replicas are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
         lines.append(f"{compared}: {verdict}" + ("; now made equal" if _is_repaired(result) else ""))
     else:
         differ = counted(counters["files_differing"], "name differs", "names differ")
@@ -182,7 +182,7 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
     """What to do if files still differ after `verify`, or could not be compared."""
     if result.get("disk_errors"):
         return (
-            f"Do not resync here: the other node may have the only good copy. Run `farmctl switchover {name}` here"
+            f"Do not resync here: the other node may have the only good replica. Run `farmctl switchover {name}` here"
             f", see `dmesg` here, and then run `farmctl mirror resync {name}` there"
         )
     if result["counters"]["errors"]:
@@ -193,7 +193,7 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
         )
     if result["differences"] and not repaired:
         return (
-            "farmd cannot know which copy is right: save both versions outside the mirror, and look at both. "
+            "farmd cannot know which replica is right: save both versions outside the mirror, and look at both. "
             f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
             f"If the secondary's is right, run `switchover`, and then `farmctl mirror resync {name}` on the new primary"
         )

@@ -58,7 +58,7 @@ def edit(
 ) -> None:
     """Change a module in your editor.
 
-    With --set, change a macro of a SafeKit package (.safe) instead. An edit with a mistake changes nothing. The
+    With --set, change a macro of a SafeKit package (.safe) instead. An edit with an error changes nothing. The
     previous version is kept: see `farmctl module undo`.
     """
     from farmd.config.module import store

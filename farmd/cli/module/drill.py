@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """`farmctl drill`: moves a module of mode mirror to its other node and back, and measures the downtime.
 
-With `--standby` the module does not move: the standby starts the application on a clone of its copy.
+With `--standby` the module does not move: the standby starts the application on a clone of its replica.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def drill(
     node that hands over tests the application again and again, as a client does. At the end farmctl says for how long
     the application did not answer.
 
-    With --standby clients notice nothing. The other node starts the application on a clone of its copy, without a
+    With --standby clients notice nothing. The other node starts the application on a clone of its replica, without a
     network. That node tests whether the application answers, and then deletes the clone.
     """
     client = session.client()

@@ -56,7 +56,7 @@ PortOption = Annotated[
     ),
 ]
 WithOption = Annotated[
-    str, typer.Option("--with", metavar="NODE", help="Ready module with data: the node that gets the second copy")
+    str, typer.Option("--with", metavar="NODE", help="Ready module with data: the node that gets the second replica")
 ]
 DirectoryOption = Annotated[
     list[str] | None,
@@ -100,7 +100,7 @@ class TerminalOperator:
 def check(
     session: Session, source: SourceArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
 ) -> None:
-    """Check whether a module will run. Shows each mistake with its place, and needs no farmd.
+    """Check whether a module will run. Shows each error with its place, and needs no farmd.
 
     It names the scripts that farmd calls, and each file in bin that will never run. For a package of SafeKit it says,
     line by line, what farmd will do. On a server of a farm it warns if the module does not fit into that farm.

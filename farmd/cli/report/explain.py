@@ -15,11 +15,11 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import FILTER_DISAGREES
 from farmd.findings.catalogue.usage import BAD_ENDPOINT, BAD_PROTOCOL, PORT_OUT_OF_RANGE, SERVICE_PORT_MISSING
 from farmd.model.buckets import BUCKETS
-from farmd.model.explanation import Explanation, PlanesData
+from farmd.model.explanation import BitmapsData, Explanation
 from farmd.model.question import PacketKind
 from farmd.model.rules import Affinity, Protocol, at_port
 
-_PLANES: Sequence[tuple[str, str]] = (
+_BITMAPS: Sequence[tuple[str, str]] = (
     ("own", "own (accepts)"),
     ("held", "held (moved away, keeps its connections)"),
     ("fresh", "fresh (just received, the previous owner keeps its connections)"),
@@ -75,8 +75,8 @@ def explain(
 ) -> None:
     """Show which node serves a client, and why.
 
-    To prove it, the filter that is loaded on this node judges a made-up packet of that client. The packet is not sent
-    or counted.
+    To prove it, the filter that is loaded on this node classifies a made-up packet of that client. The packet is not
+    sent or counted.
     """
     source = parse_endpoint(client)
     vip, protocol = (None, None) if service is None else parse_service(service, portless=packet is PacketKind.ECHO)
@@ -149,7 +149,7 @@ def render(data: Explanation, node: str, style: Style) -> str:
         _line("hash", f"siphash-1-3 = {data['hash']} -> bucket {data['bucket']} of {BUCKETS}, group {data['group']}"),
         _line("owner", data["owner"] or "none"),
         _line("why", data["why"]),
-        _line(node, _planes(data["planes"])),
+        _line(node, _bitmaps(data["planes"])),
     ]
     proof = data["proof"]
     if proof is None:
@@ -168,6 +168,6 @@ def _line(name: str, text: str) -> str:
     return f"  {name:<8}  {text}"
 
 
-def _planes(planes: PlanesData) -> str:
-    held = [text for name, text in _PLANES if planes[name]]  # type: ignore[literal-required]
+def _bitmaps(bitmaps: BitmapsData) -> str:
+    held = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
     return f"bucket is {' and '.join(held)}" if held else "bucket is neither owned nor held"

@@ -55,10 +55,10 @@ def trace(
         ),
     ] = None,
 ) -> None:
-    """Show packets that the filter judges now.
+    """Show packets that the filter classifies now.
 
     The trace also shows resets, retransmits and drops of VIP connections. Each packet has the filter's verdict with its
-    reason, rule, bucket and owner. The last lines say how many packets the filter judged altogether. Needs root,
+    reason, rule, bucket and owner. The last lines say how many packets the filter classified altogether. Needs root,
     python3-bpfcc and kernel headers.
 
     The verdict `tx` means that the filter answered the packet itself, or sent it on to another node.
@@ -67,7 +67,7 @@ def trace(
 
     arguments = ["--config", str(config), "--rate", str(rate), "--seconds", str(seconds)]
     arguments += _checked(client, vip, verdict or [])
-    reader.load(config)  # Report mistakes in the file as `check-config` does.
+    reader.load(config)  # Report errors in the file as `check-config` does.
     arguments += [] if limit is None else ["--limit", str(limit)]
     arguments += [] if pcap is None else ["--pcap", str(pcap.absolute())]
     with _tracer(arguments) as lines:

@@ -15,7 +15,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.net.transport import is_taken
-from farmd.cluster.engine.settings.engine_config import EngineConfig, has_third_vote
+from farmd.cluster.engine.settings.engine_config import EngineConfig, has_tiebreaker
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.values.binary import read_voter_set
@@ -144,7 +144,7 @@ class EngineStart:
     configs: tuple[EngineConfig, ...] = ()
     """What farm.toml says, and behind it the configuration that was in force last if that is another one.
     If their ports differ, the order is reversed: the new port has not passed its trial (`offers`).
-    So it is if farm.toml gives up the store of the third vote: the peer may still ask that store."""
+    So it is if farm.toml gives up the tiebreaker: the peer may still ask that store."""
     voter_set: VoterSet | None = None
     """The voter set on this node's disk."""
 
@@ -176,4 +176,4 @@ class EngineStart:
 
 def _needs_peers(older: FarmConfig, newest: FarmConfig) -> bool:
     """Whether an engine must not begin with `newest` by itself, because the other members may still go by `older`."""
-    return older.port != newest.port or (has_third_vote(older) and older.third_vote != newest.third_vote)
+    return older.port != newest.port or (has_tiebreaker(older) and older.tiebreaker != newest.tiebreaker)

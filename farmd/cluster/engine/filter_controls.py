@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Self
 
 from farmd.base.clock import boot_ns, refuse_time_namespace
 from farmd.config.farm.values import FarmConfig
-from farmd.model.buckets import PlaneOf, plane_of
+from farmd.model.bitmaps import CLOSED, Bitmaps
+from farmd.model.buckets import BitmapOf, bitmap_of
 from farmd.model.nodes import Role
-from farmd.model.planes import CLOSED, Planes
 from farmd.model.rules import MAX_GROUPS
 
 if TYPE_CHECKING:
+    from farmd.filter.bitmaps import KernelBitmaps
     from farmd.filter.generations import Generations
     from farmd.filter.guard import KernelGuard
-    from farmd.filter.planes import KernelPlanes
     from farmd.filter.routes import KernelRoutes
     from farmd.filter.syns import KernelSyns
 
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
 class FilterControls:
     """The engine's handles on the filter. A witness has none; behind a load balancer a fence needs the lease."""
 
-    planes: KernelPlanes | None = None
+    bitmaps: KernelBitmaps | None = None
     tables: Generations | None = None
     syns: KernelSyns | None = None
     guard: KernelGuard | None = None
     routes: KernelRoutes | None = None
-    plane_of: PlaneOf = plane_of
+    bitmap_of: BitmapOf = bitmap_of
     """With a filter, the faster one in C."""
     put_in_place: Callable[[], None] = lambda: None
-    """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our planes and lease."""
+    """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our bitmaps and lease."""
     nat: Callable[[], None] | None = None
     """Keeps telling the filter which connections NAT passes on here; never returns."""
     is_unpinned: Callable[[int], bool] = lambda _: False
@@ -50,7 +50,7 @@ class FilterControls:
         if not config.filters:
             return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.nat import watch_for_ever
-        from farmd.filter import links, planes, waiting
+        from farmd.filter import bitmaps, links, waiting
         from farmd.filter.generations import Generations
         from farmd.filter.guard import KernelGuard
         from farmd.filter.routes import KernelRoutes
@@ -59,12 +59,12 @@ class FilterControls:
         refuse_time_namespace()
         pin_dir = waiting.newest(config.pin_dir)
         return cls(
-            planes=planes.KernelPlanes(pin_dir),
+            bitmaps=bitmaps.KernelBitmaps(pin_dir),
             tables=Generations.open(pin_dir),
             syns=KernelSyns(pin_dir),
             guard=KernelGuard(pin_dir),
             routes=KernelRoutes(pin_dir),
-            plane_of=planes.plane_of,
+            bitmap_of=bitmaps.bitmap_of,
             put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
             nat=partial(watch_for_ever, config),
             is_unpinned=lambda ifindex: not links.is_pinned(config.pin_dir, ifindex),
@@ -74,30 +74,30 @@ class FilterControls:
     @classmethod
     def _of_lone_fence(cls, config: FarmConfig) -> Self:
         """See `farmd.filter.lone_fence`. farmd decides whether there is one."""
-        from farmd.filter import lone_fence, planes, waiting
+        from farmd.filter import bitmaps, lone_fence, waiting
 
         pin_dir = waiting.newest(config.pin_dir)
         if not lone_fence.is_in(pin_dir):
             return cls()
         put_in_place = partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir))
-        return cls(planes=planes.KernelPlanes(pin_dir), put_in_place=put_in_place)
+        return cls(bitmaps=bitmaps.KernelBitmaps(pin_dir), put_in_place=put_in_place)
 
 
 class FilterWriter:
-    """Writes planes and lease, and knows what the filter has. A new filter is closed."""
+    """Writes bitmaps and lease, and knows what the filter has. A new filter is closed."""
 
-    def __init__(self, kernel: KernelPlanes | None) -> None:
+    def __init__(self, kernel: KernelBitmaps | None) -> None:
         self._kernel = kernel
-        self.planes: list[Planes] = [CLOSED] * MAX_GROUPS
+        self.bitmaps: list[Bitmaps] = [CLOSED] * MAX_GROUPS
         """By group."""
         self.deadline_ns = 0
 
-    def write(self, planes: tuple[Planes, ...]) -> None:
-        """Make these the planes of all groups; groups that are not named are closed."""
-        for group, wanted in enumerate((*planes, *(CLOSED for _ in range(MAX_GROUPS - len(planes))))):
-            if self._kernel is not None and wanted != self.planes[group]:
+    def write(self, bitmaps: tuple[Bitmaps, ...]) -> None:
+        """Make these the bitmaps of all groups; groups that are not named are closed."""
+        for group, wanted in enumerate((*bitmaps, *(CLOSED for _ in range(MAX_GROUPS - len(bitmaps))))):
+            if self._kernel is not None and wanted != self.bitmaps[group]:
                 self._kernel.write(group, wanted)
-            self.planes[group] = wanted
+            self.bitmaps[group] = wanted
 
     def renew(self, deadline_ns: int) -> None:
         """Let the filter accept until then (CLOCK_BOOTTIME); 0 closes it."""
@@ -112,7 +112,7 @@ class FilterWriter:
     def close(self) -> None:
         """Close the filter, whatever an earlier engine wrote there. The lease first, as that closes all at once."""
         self.renew(0)
-        for group in range(len(self.planes)):
+        for group in range(len(self.bitmaps)):
             if self._kernel is not None:
                 self._kernel.write(group, CLOSED)
-            self.planes[group] = CLOSED
+            self.bitmaps[group] = CLOSED

@@ -135,7 +135,7 @@ class Offers:
         self._transport.send_to(now, earlier, self._node.config_status.voters)
         self._channel.listen_to(self._transport.members)
         usable = (one.settings for key, one in self._configs.items() if key in self._node.config_status.config_ids)
-        self._transport.segment.switch(is_on=any(one.may_be_alone and not one.third_vote for one in usable))
+        self._transport.segment.switch(is_on=any(one.may_be_alone and not one.tiebreaker for one in usable))
 
     def _endpoints(self) -> list[Endpoints]:
         """The endpoints of the configurations that this node could use."""

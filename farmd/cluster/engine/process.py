@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The engine process: runs the membership core over UDP and the kernel, and does nothing else.
 
-It alone writes planes and lease. If it is late, its node loses the lease. So its loop uses no disk, name service or
-HTTP, and starts no process but its heir (`succession`) and its deputy (`deputy`).
+It alone writes bitmaps and lease. If it is late, its node loses the lease. So its loop uses no disk, name service or
+HTTP, and starts no process but its successor (`succession`) and its deputy (`deputy`).
 Commands of the core are executed strictly in order: "release, then promise" makes the farm exclusive. If a command
 fails, the lease is closed and the engine ends: the kernel may be behind what peers were told.
 """
@@ -66,8 +66,8 @@ from farmd.cluster.protocol.values.commands import (
     ReplaySyns,
     Send,
     WantVote,
+    WriteBitmaps,
     WriteLease,
-    WritePlanes,
     WriteRoutes,
     WriteTables,
 )
@@ -111,18 +111,18 @@ class Engine:
         """Without `start` the engine begins with `config` alone. `handover`: of the engine that it replaces."""
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
-        self._filter, self._tables = FilterWriter(controls.planes), controls.tables
+        self._filter, self._tables = FilterWriter(controls.bitmaps), controls.tables
         self._put_in_place, self._transport = controls.put_in_place, transport
         self._boot, start = BootId(secrets.randbits(64)), start or EngineStart()
         newest, *older = start.configs or (EngineConfig.of(config, ring.hash_key),)
         before = older[0].settings if older else None
-        self._is_heir = handover is not None
+        self._is_successor = handover is not None
         self._promises = PromiseFile(config.run_dir)
         self._node = Node(
             newest.settings,
             self._boot,
             now,
-            controls.plane_of,
+            controls.bitmap_of,
             voter_set=start.voter_set,
             older=before,
             handover=handover,
@@ -149,14 +149,14 @@ class Engine:
             self._plan,
         )
         self._directed = None
-        if controls.planes is not None and controls.routes is not None:
-            self._directed = Directed(config, controls.planes, controls.routes, names, transport.ask, self._send)
+        if controls.bitmaps is not None and controls.routes is not None:
+            self._directed = Directed(config, controls.bitmaps, controls.routes, names, transport.ask, self._send)
         places = Whereabouts(config.shared_vips, names if config.filters else (), config.shared_mac)
         self._announcer = Announcer(places, self._filter.has_lease, lambda: self._node.speaks)
         self._replayer = None if controls.syns is None else Replayer(controls.syns, self._emit)
         self._listeners = None
         if controls.guard is not None:
-            self._listeners = ListenerGuard(controls.guard, self._hinder, self._emit, self._replayer)
+            self._listeners = ListenerGuard(controls.guard, self._mark_unavailable, self._emit, self._replayer)
         self._reach, self._wants_vote = (True, False), False
         self._stop = asyncio.Event()
         self._surprise: Exception | None = None
@@ -167,7 +167,14 @@ class Engine:
             self._node, config.me.id, self._configs, self._request, lambda: self._server.is_called
         )
         self._unattended = Unattended(
-            self._server, self._node, config.me.id, self._configs, self._hinder, self._leave, self._emit, controls
+            self._server,
+            self._node,
+            config.me.id,
+            self._configs,
+            self._mark_unavailable,
+            self._leave,
+            self._emit,
+            controls,
         )
 
     async def run(self) -> None:
@@ -176,8 +183,8 @@ class Engine:
         loop.set_exception_handler(self._on_exception)
         if self._directed is not None:
             self._directed.forget_routes()
-        if self._is_heir:
-            self._wake()  # An heir may have a new filter: write planes and lease at once.
+        if self._is_successor:
+            self._wake()  # A successor may have a new filter: write bitmaps and lease at once.
         else:
             self._filter.close()
         if self._directed is not None:
@@ -191,7 +198,9 @@ class Engine:
         self._warnings = go_realtime()
         for warning in self._warnings:
             log(self._config.me.name, "engine.slow", str(warning))
-        if not self._is_heir:  # Its start is not a stall: it had no lease to keep. But what has come meanwhile is old.
+        if (
+            not self._is_successor
+        ):  # Its start is not a stall: it had no lease to keep. But what has come meanwhile is old.
             self._transport.drop_backlog()
             self._alive_ns = boot_ns()
         self._wake()
@@ -256,7 +265,7 @@ class Engine:
             if missed_ns > self._node.view.lease_ns // 2:
                 self._transport.drop_backlog()
         if slept > _SUSPEND_TOLERANCE_NS:
-            self._filter.renew(0)  # The planes stay as the core knows them: the next renewal opens them again.
+            self._filter.renew(0)  # The bitmaps stay as the core knows them: the next renewal opens them again.
         if late_ns > self._node.view.lease_ns // 2 or slept > _SUSPEND_TOLERANCE_NS:
             self._transport.drop_backlog()
             now = self._alive_ns = boot_ns()
@@ -311,8 +320,8 @@ class Engine:
                         self._transport.send(datagram, command.to, command.astray, command.without)
                 case WriteLease():
                     self._filter.renew(command.deadline_ns)
-                case WritePlanes(planes):
-                    self._filter.write(planes)
+                case WriteBitmaps(bitmaps):
+                    self._filter.write(bitmaps)
                 case ReplaySyns() if self._replayer is not None:
                     self._replayer.begin(command)
                 case GuardClients() if self._listeners is not None:
@@ -333,8 +342,8 @@ class Engine:
                 case Halt():
                     self._stop.set()
 
-    def _hinder(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
-        self._execute(self._node.hinder(self._catch_up(), group, cause, count, is_commanded=is_commanded))
+    def _mark_unavailable(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
+        self._execute(self._node.mark_unavailable(self._catch_up(), group, cause, count, is_commanded=is_commanded))
 
     def _emit(self, event: Event) -> None:
         log(self._config.me.name, event.type, event.text)
@@ -367,7 +376,7 @@ class Engine:
     def _do(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
         call = calls.EngineCall[Any].decode(arguments, what)
         if isinstance(call, calls.StartSuccessor):
-            return hand_over(self._bequeath, call.path)
+            return hand_over(self._export_state, call.path)
         self._unattended.hear(call)
         now = self._catch_up() if isinstance(call, _DECIDING) else boot_ns()
         match call:
@@ -385,7 +394,9 @@ class Engine:
             case calls.Pulse() | calls.SetConnections() | calls.ForgetHeld():
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
             case calls.SetHealth():
-                self._hinder(call.group, Unavailability.NOT_WELL, call.is_unavailable, is_commanded=call.is_commanded)
+                self._mark_unavailable(
+                    call.group, Unavailability.NOT_WELL, call.is_unavailable, is_commanded=call.is_commanded
+                )
             case calls.SetSilent() if self._listeners is not None:
                 self._listeners.examine(call.rules)
             case calls.SetUnanswered() if self._listeners is not None:
@@ -423,11 +434,11 @@ class Engine:
                 raise UNKNOWN_ENGINE_CALL.error(what=what)
         return {}
 
-    def _bequeath(self) -> Handover | None:
-        handover = None if self._stop.is_set() else self._node.bequeath()
+    def _export_state(self) -> Handover | None:
+        handover = None if self._stop.is_set() else self._node.export_state()
         if handover is not None:
             self._receiver.close()
-            self._transport.close()  # The heir needs the port.
+            self._transport.close()  # The successor needs the port.
         return handover
 
     def _offer(self, now: int, offer: calls.OfferConfigs) -> None:
@@ -453,7 +464,7 @@ class Engine:
             started=status.started,
             view_since_ns=status.started_ns or now,
             deadline_ns=self._filter.deadline_ns,
-            planes=tuple(self._filter.planes[: len(status.planes)]),
+            bitmaps=tuple(self._filter.bitmaps[: len(status.bitmaps)]),
             peers=tuple(map(PeerReport.of, status.peers)),
             founded=status.founded,
             voters=status.voters,
@@ -481,11 +492,11 @@ def main() -> None:
         config, controls = newest.config, FilterControls.open(newest.config)
         start = EngineStart.read(newest, controls.tables)
         handover = None
-        if arguments.heir is not None:
+        if arguments.successor is not None:
             go_realtime()
-            handover = claim(arguments.heir)
+            handover = claim(arguments.successor)
         start, config = start.without_taken_port(config)  # After `claim`: the old engine has closed its ports.
-        transport = open_transport(config, newest.ring, start.voter_set, is_heir=handover is not None)
+        transport = open_transport(config, newest.ring, start.voter_set, is_successor=handover is not None)
         asyncio.run(Engine(config, newest.ring, controls, transport, start, handover).run())
     except Exception as error:
         log("engine", "engine.failed", str(error) if isinstance(error, FarmError) else traceback.format_exc())

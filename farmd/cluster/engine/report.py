@@ -17,9 +17,9 @@ from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.compat.sentences import engine_warning
 from farmd.findings.catalogue.engine import ENGINE_KINDS
 from farmd.findings.finding import Finding
-from farmd.model.buckets import PLANE_BYTES, plane_bytes
+from farmd.model.bitmaps import Bitmaps
+from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
 from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
-from farmd.model.planes import Planes
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, Departures, View
 
@@ -36,7 +36,7 @@ class PeerReport:
     held_connections: int | None
     config_ids: tuple[ConfigId, ...] = ()
     """The configurations that the member could use. The first is that of its present farm.toml."""
-    hindered: tuple[Unavailability, ...] = ()
+    unavailable: tuple[Unavailability, ...] = ()
     """By group, why it takes no new clients there; groups beyond the end are fine."""
     leased: bool = False
     """It may accept packets, as far as it has said."""
@@ -44,7 +44,7 @@ class PeerReport:
     @classmethod
     def of(cls, peer: PeerStatus) -> Self:
         """What the protocol's core says of it."""
-        hindered = tuple(map(Unavailability, peer.hindered))
+        unavailable = tuple(map(Unavailability, peer.unavailable))
         return cls(
             peer.node,
             peer.state,
@@ -53,14 +53,14 @@ class PeerReport:
             peer.established,
             peer.held,
             peer.config_ids,
-            hindered,
+            unavailable,
             peer.leased,
         )
 
 
 @dataclass(frozen=True, slots=True)
 class EngineReport:
-    """A snapshot of the engine. `planes` has one entry a group; `deadline_ns` is 0 while the filter is closed."""
+    """A snapshot of the engine. `bitmaps` has one entry a group; `deadline_ns` is 0 while the filter is closed."""
 
     at_ns: int
     pid: int
@@ -73,7 +73,7 @@ class EngineReport:
     started: bool
     view_since_ns: int
     deadline_ns: int
-    planes: tuple[Annotated[Planes, WireForm(_encode_planes, _decode_planes)], ...]
+    bitmaps: Annotated[tuple[Annotated[Bitmaps, WireForm(_encode_bitmaps, _decode_bitmaps)], ...], WireName("planes")]
     peers: tuple[Annotated[PeerReport, ROW], ...]
     warnings: Annotated[tuple[Finding, ...], FLAT, WireForm(_encode_warnings, _decode_warnings)]
     dropped: dict[str, int]
@@ -104,14 +104,14 @@ class EngineReport:
         """Whether this node, `me`, has no lease and hears nobody."""
         return not self.has_lease and self.heard <= {me}
 
-    def hindrance(self, node: NodeId, group: int) -> Unavailability:
+    def unavailability(self, node: NodeId, group: int) -> Unavailability:
         """What `node` last said about `group`."""
-        said = next((peer.hindered for peer in self.peers if peer.id == node), ())
+        said = next((peer.unavailable for peer in self.peers if peer.id == node), ())
         return said[group] if group < len(said) else Unavailability.NONE
 
 
-def _encode_planes(planes: Planes) -> list[str]:
-    return [_pack(plane_bytes(one)) for one in (planes.own, planes.held, planes.fresh)]
+def _encode_bitmaps(bitmaps: Bitmaps) -> list[str]:
+    return [_pack(bitmap_bytes(one)) for one in (bitmaps.own, bitmaps.held, bitmaps.fresh)]
 
 
 def _encode_warnings(warnings: tuple[Finding, ...]) -> dict[str, Any]:
@@ -122,8 +122,8 @@ def _decode_warnings(data: dict[str, Any]) -> tuple[Finding, ...]:
     return tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({})))
 
 
-def _decode_planes(texts: list[str]) -> Planes:
-    return Planes(*map(_plane, texts))
+def _decode_bitmaps(texts: list[str]) -> Bitmaps:
+    return Bitmaps(*map(_bitmap, texts))
 
 
 def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:
@@ -153,19 +153,20 @@ def _unpack(text: str) -> bytes:
 _PackedMaps = tuple[Annotated[bytes, WireForm(_pack, _unpack)], ...]
 _VIEW = partial_form(
     View,
-    "ballot members drained weights owners hindered config_id lacking departures",
+    "ballot members drained weights owners unavailable config_id lacking departures",
     ballot=Annotated[Ballot, ROW],
     weights=_PackedMaps,
     owners=_PackedMaps,
+    unavailable=Annotated[tuple[frozenset[NodeId], ...], WireName("hindered")],
     config_id=Annotated[ConfigId, WireName("file")],
     departures=Annotated[Departures, ROW],
 )
 
 
-def _plane(text: str) -> int:
+def _bitmap(text: str) -> int:
     raw = _unpack(text)
-    if len(raw) != PLANE_BYTES:
-        raise ValueError(f"a plane has {PLANE_BYTES} bytes, not {len(raw)}")
+    if len(raw) != BITMAP_BYTES:
+        raise ValueError(f"a bitmap has {BITMAP_BYTES} bytes, not {len(raw)}")
     return int.from_bytes(raw, "little")
 
 

@@ -65,11 +65,11 @@ _SILENT = SILENT | {MemberState.UNHEARD}
 _NO_FILTER = FilterControls()
 
 
-class HinderGroup(Protocol):
+class MarkGroupUnavailable(Protocol):
     """Says of a group whether an unavailability is there."""
 
     def __call__(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
-        """See `Node.hinder`."""
+        """See `Node.mark_unavailable`."""
 
 
 class Unattended:
@@ -81,7 +81,7 @@ class Unattended:
         node: Node,
         me: NodeId,
         configs: Mapping[ConfigId, EngineConfig],
-        hinder: HinderGroup,
+        mark_unavailable: MarkGroupUnavailable,
         leave: Callable[[], None],
         emit: Callable[[Event], None],
         controls: FilterControls = _NO_FILTER,
@@ -89,7 +89,7 @@ class Unattended:
         """`server` knows whether a daemon is connected."""
         self._server = server
         self._node, self._me, self._configs = node, me, configs
-        self._hinder = hinder
+        self._mark_unavailable = mark_unavailable
         self._leave = leave
         self._emit = emit
         self._vips: deque[Address] = deque()
@@ -248,8 +248,8 @@ class Unattended:
     def _say(self, there: bool) -> None:
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
         is_commanded = not self._server.is_called
-        for group in range(len(self._node.status(boot_ns()).planes)):
-            self._hinder(group, Unavailability.UNATTENDED, there, is_commanded=is_commanded)
+        for group in range(len(self._node.status(boot_ns()).bitmaps)):
+            self._mark_unavailable(group, Unavailability.UNATTENDED, there, is_commanded=is_commanded)
 
 
 def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> bool:
@@ -263,6 +263,6 @@ def is_spared(status: NodeStatus) -> bool:
     well = {
         peer.node
         for peer in status.peers
-        if peer.state not in _SILENT and Unavailability.UNATTENDED not in peer.hindered
+        if peer.state not in _SILENT and Unavailability.UNATTENDED not in peer.unavailable
     }
     return status.view.voter_set.quorum(well)

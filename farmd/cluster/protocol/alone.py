@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Two nodes without a witness: a node that has lost its peer serves everything.
 
-The node does so only while it has the third vote (`third_vote`), which only one node can have at a time. Profile
+The node does so only while it has the tiebreaker's vote (`tiebreaker`), which only one node can have at a time. Profile
 `available` only requires that the gateway answers. Both nodes reach the gateway when only the link between them is cut,
 so `exclusive` is False then.
 """
@@ -31,7 +31,7 @@ _OLD_WORD_NS = 2_000_000_000
 
 
 def step(state: State, now_ns: int, inbox: Inbox) -> None:
-    """Begin, go on or stop serving alone, depending on the peer's silence and on the third vote or the gateway.
+    """Begin, go on or stop serving alone, depending on the peer's silence and on the tiebreaker's vote or the gateway.
 
     A node that serves alone carries out requests, and puts a new configuration in force, without its peer.
     """
@@ -44,7 +44,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
         state.alone = False
         close(state, now_ns)
-        third = "the third vote" if state.settings.third_vote else "an answer from the gateway"
+        third = "the tiebreaker" if state.settings.tiebreaker else "an answer from the gateway"
         state.emit(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
         return
     if state.leaving:
@@ -57,7 +57,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
         return
     if allowed and now_ns >= lost_ns(state):
         _serve_all(state, now_ns, inbox.view_intent(state, now_ns))
-        exclusive = state.settings.third_vote
+        exclusive = state.settings.tiebreaker
         state.emit(EventType.ALONE_STARTED, "the other node is lost: this one serves everything", exclusive=exclusive)
 
 
@@ -81,7 +81,7 @@ def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, 
 
 
 def _allowed(state: State, now_ns: int) -> bool:
-    if not state.settings.third_vote:
+    if not state.settings.tiebreaker:
         return state.gateway
     if state.vote_until_ns <= now_ns:
         state.vote_until_ns = 0
@@ -98,7 +98,7 @@ def _want_vote(state: State, now_ns: int) -> None:
     # Clients cannot reach a node without its cable, so the vote is for the peer.
     keeps = state.alone and not (state.unfit and now_ns - state.unfit_since_ns > _SHUT_OUT_NS)
     is_due = keeps or rests or (silent and not _is_out(state) and not state.unfit)
-    wanted = state.settings.third_vote and is_due and not state.leaving and not state.decides_alone
+    wanted = state.settings.tiebreaker and is_due and not state.leaving and not state.decides_alone
     if wanted != state.wants_vote:
         state.wants_vote = wanted
         state.out.append(WantVote(wanted))
@@ -113,8 +113,8 @@ def _is_out(state: State) -> bool:
     """The peer may go on without this node, which was taken out of the farm or has not fully joined it yet."""
     if state.view.ballot > NO_BALLOT and not state.has_config:
         return True
-    if state.disk is None:  # The third vote is safe only if the peer knows that it has to ask the store, too.
-        return state.settings.third_vote
+    if state.disk is None:  # The tiebreaker is safe only if the peer knows that it has to ask the store, too.
+        return state.settings.tiebreaker
     return state.disk.since > NO_BALLOT and not state.disk.needs(state.me)
 
 
@@ -124,7 +124,7 @@ def _config_id(state: State) -> ConfigId:
     Another store is another way: the peer still asks the old store, and would get its vote.
     """
     newest, now = state.configs.get(state.newest), state.settings
-    if newest is None or not newest.may_be_alone or (newest.third_vote, newest.store) != (now.third_vote, now.store):
+    if newest is None or not newest.may_be_alone or (newest.tiebreaker, newest.store) != (now.tiebreaker, now.store):
         return state.view.config_id
     return state.newest if state.ready(state.newest) else state.view.config_id
 
@@ -135,14 +135,14 @@ def lost_ns(state: State) -> int:
     if not settings.may_be_alone or state.alone or not state.is_node or state.decides_alone or _is_out(state):
         return FAR_NS
     lost = max(state.silent_until_ns, state.lease.deadline_ns)
-    if not settings.third_vote:
+    if not settings.tiebreaker:
         # When our own link comes back, the gateway may answer before the peer is heard: silence counts only from then.
         lost = max(lost, state.gateway_since_ns + settings.timing.promise_ns)
     for node, peer in state.peers.items():
         if peer.left:
             continue
         lost = max(lost, state.promises.until(node), peer.mutual_ns + settings.timing.promise_ns)
-        if not settings.third_vote and state.gateway_asked_ns < peer.mutual_ns + settings.timing.promise_ns // 2:
+        if not settings.tiebreaker and state.gateway_asked_ns < peer.mutual_ns + settings.timing.promise_ns // 2:
             # Otherwise: 1. Our own cable is cut, and we make a view by the gateway's answer from before the cut.
             # 2. The cable is back, and that view takes all clients from the peer, which has served them.
             lost = max(lost, peer.mutual_ns + settings.timing.promise_ns + _OLD_WORD_NS)
@@ -172,8 +172,8 @@ def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
 
 
 def extend(state: State, now_ns: int) -> None:
-    """Renew the lease that rests on nobody's promise, but perhaps on the third vote."""
+    """Renew the lease that rests on nobody's promise, but perhaps on the tiebreaker's vote."""
     if state.alone and _allowed(state, now_ns):
         until_ns = now_ns + state.settings.timing.lease_ns
-        state.lease.self_made(min(until_ns, state.vote_until_ns) if state.settings.third_vote else until_ns)
+        state.lease.self_made(min(until_ns, state.vote_until_ns) if state.settings.tiebreaker else until_ns)
         renew(state, now_ns)

@@ -46,7 +46,7 @@ _INBOX_LIFE_NS = 2_000_000_000
 def as_it_is(state: State) -> ViewIntent:
     """The wishes that the adopted view fulfils."""
     view = state.view
-    return ViewIntent(view.drained, view.weights, frozenset(), state.answered, view.hindered, view.departures)
+    return ViewIntent(view.drained, view.weights, frozenset(), state.answered, view.unavailable, view.departures)
 
 
 def describe(state: State, node: NodeId, request: Request) -> str:
@@ -122,7 +122,9 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Vi
     to_drain = _spare_the_last(view, tables, view.members - leaving - drained, frozenset(waiting - drained))
     departures = Departures(frozenset(waiting), to_drain)
     answered = tuple(last.values())
-    return ViewIntent(to_drain | drained, tables, frozenset(leaving), answered, view.hindered, departures, bool(asks))
+    return ViewIntent(
+        to_drain | drained, tables, frozenset(leaving), answered, view.unavailable, departures, bool(asks)
+    )
 
 
 def _spare_the_last(

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Quorum leases over heartbeats: the membership protocol of one node, without sockets, clocks or disks.
 
-**Property.** For every bucket, at every instant, at most one node has it in its `own` plane with an unexpired
+**Property.** For every bucket, at every instant, at most one node has it in its `own` bitmap with an unexpired
 deadline.
 
 **Assumptions.** Clock rates are within `Timing.clock_error` of true time; CLOCK_BOOTTIME counts pauses; messages are
@@ -53,12 +53,12 @@ from __future__ import annotations
 
 from farmd.cluster.protocol import alone
 from farmd.cluster.protocol.asking import Asker, Inbox
-from farmd.cluster.protocol.burden import guard, hinder, told
 from farmd.cluster.protocol.election import Election
-from farmd.cluster.protocol.handover import Handover, bequeath, inherit
+from farmd.cluster.protocol.handover import Handover, export_state, import_state
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw
+from farmd.cluster.protocol.penalty import guard, mark_unavailable, told
 from farmd.cluster.protocol.replaying import replay_later
 from farmd.cluster.protocol.resting import find_rest, may_doze, rest_on
 from farmd.cluster.protocol.serving import (
@@ -78,8 +78,8 @@ from farmd.cluster.protocol.serving import (
     promise,
 )
 from farmd.cluster.protocol.status import MemberStates
-from farmd.cluster.protocol.third_vote import GRANT_NS
-from farmd.cluster.protocol.values.commands import Command, Halt, NodeStatus, Send, WriteLease, WritePlanes
+from farmd.cluster.protocol.tiebreaker import GRANT_NS
+from farmd.cluster.protocol.values.commands import Command, Halt, NodeStatus, Send, WriteBitmaps, WriteLease
 from farmd.cluster.protocol.values.messages import (
     Ask,
     ClusterMessage,
@@ -96,7 +96,7 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.voting import on_prevote, reply, support
-from farmd.model.buckets import PlaneOf, plane_of
+from farmd.model.buckets import BitmapOf, bitmap_of
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.routes import spokesman
@@ -112,7 +112,7 @@ class Node:
         settings: Settings,
         boot: BootId,
         now_ns: int,
-        plane_of: PlaneOf = plane_of,
+        bitmap_of: BitmapOf = bitmap_of,
         *,
         voter_set: VoterSet | None = None,
         older: Settings | None = None,
@@ -121,7 +121,7 @@ class Node:
     ) -> None:
         """`voter_set`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is
         newer. `handover`: the state of the engine that this engine replaces. `promised_until_ns`: see `State`."""
-        self._state = state = State(settings, boot, now_ns, plane_of, voter_set)
+        self._state = state = State(settings, boot, now_ns, bitmap_of, voter_set)
         state.promised_until_ns = promised_until_ns
         if older is not None:
             state.learn(older)
@@ -132,14 +132,14 @@ class Node:
         self._next_beat_ns = now_ns
         self._halt_ns = FAR_NS
         if handover is None:  # Rule 7: the kernel may still have what an earlier incarnation wrote.
-            state.out += [WriteLease(0), WritePlanes(state.planes)]
+            state.out += [WriteLease(0), WriteBitmaps(state.bitmaps)]
         else:
-            inherit(state, now_ns, handover)
+            import_state(state, now_ns, handover)
 
-    def bequeath(self) -> Handover | None:
+    def export_state(self) -> Handover | None:
         """See `farmd.cluster.protocol.handover`. All commands so far must have been carried out."""
         self._state.pace.rest = None
-        return bequeath(self._state)
+        return export_state(self._state)
 
     # ---- events ----
 
@@ -311,11 +311,11 @@ class Node:
             beat(self._state, now_ns)
         return self._tick(now_ns)
 
-    def hinder(
+    def mark_unavailable(
         self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
     ) -> list[Command]:
         """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
-        hinder(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
+        mark_unavailable(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
         beat(self._state, now_ns)
         return self._tick(now_ns)
 
@@ -331,7 +331,7 @@ class Node:
         return self._tick(now_ns)
 
     def paused(self, now_ns: int, for_ns: int) -> list[Command]:
-        """This machine and its clock were paused for `for_ns`. So lease and third vote end that much earlier."""
+        """This machine and its clock were paused for `for_ns`. So lease and tiebreaker's vote end that much earlier."""
         state = self._state
         state.lease.set_back(for_ns)
         if state.written_deadline_ns:

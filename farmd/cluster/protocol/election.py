@@ -385,7 +385,7 @@ class Election:
             plan.members,
             drained=view_intent.drained,
             lacking=plan.lacking,
-            hindered=view_intent.hindered,
+            unavailable=view_intent.unavailable,
         )
         self.stage = Stage.PROPOSING
         self._begun_ns = self._resend_ns = now_ns

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The state that an engine (the ancestor) leaves to the engine that replaces it on the same server (the heir).
+"""The state that an engine (the predecessor) leaves to the engine that replaces it on the same server (the successor).
 
-To its peers the heir looks like the same engine after a short stall: it knows every promise, the ballot that it refuses
-to go below, the adopted view, and what the filter has. All times are CLOCK_BOOTTIME, so a handover may be late. But
-after the handover the ancestor must do nothing more, neither in the kernel nor on the network.
+To its peers the successor looks like the same engine after a short stall: it knows every promise, the ballot that it
+refuses to go below, the adopted view, and what the filter has. All times are CLOCK_BOOTTIME, so a handover may be late.
+But after the handover the predecessor must do nothing more, neither in the kernel nor on the network.
 
 Boot id and sequence numbers are not handed over, because the keys of datagrams depend on them. Neither are echoes of
-the ancestor's heartbeats, nor anything that peers or the daemon will repeat soon. The heir's heartbeats name the first
-boot id of the line, so that voters support it at once. The handover is plain JSON with the messages' own binary form in
-it, so the next release reads it, too.
+the predecessor's heartbeats, nor anything that peers or the daemon will repeat soon. The successor's heartbeats name
+the first boot id of the line, so that voters support it at once. The handover is plain JSON with the messages' own
+binary form in it, so the next release reads it, too.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from __future__ import annotations
 from dataclasses import astuple, replace
 from typing import Any, NewType, TypeVar
 
-from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
+from farmd.cluster.protocol.penalty import guard
 from farmd.cluster.protocol.serving import direct
 from farmd.cluster.protocol.values.binary import WireError, read_voter_set, voter_set_text
-from farmd.cluster.protocol.values.commands import WantVote, WriteLease, WritePlanes, WriteTables
+from farmd.cluster.protocol.values.commands import WantVote, WriteBitmaps, WriteLease, WriteTables
 from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.planes import Planes
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_CONFIG, Ballot, ConfigId, View
 
@@ -70,9 +70,9 @@ _PLAIN_OF_PEER = {
 Kind = TypeVar("Kind", bound=ClusterMessage)
 
 
-def bequeath(state: State) -> Handover | None:
-    """Halt this engine, and return everything that the heir must know. None: not now, because the node waits for its
-    disk or leaves the farm."""
+def export_state(state: State) -> Handover | None:
+    """Halt this engine, and return everything that the successor must know. None: not now, because the node waits for
+    its disk or leaves the farm."""
     if state.halted or state.leaving or state.writing is not None:
         return None
     state.halted = True
@@ -88,9 +88,9 @@ def bequeath(state: State) -> Handover | None:
         "last_started": _packed_view(state.last_started),
         "replaced": _packed_view(state.replaced),
         "contested": state.contested,
-        "planes": [astuple(planes) for planes in state.planes],
+        "planes": [astuple(bitmaps) for bitmaps in state.bitmaps],
         "tables": NO_CONFIG if state.tables is None else state.tables.config_id,
-        # The heir checks for missing listeners and for a missing farmd by itself.
+        # The successor checks for missing listeners and for a missing farmd by itself.
         "hindrances": [
             [*key, count] for key, count in state.fitness.there.items() if key[1] is Unavailability.NOT_WELL
         ],
@@ -106,8 +106,8 @@ def bequeath(state: State) -> Handover | None:
     return Handover(handover)
 
 
-def inherit(state: State, now_ns: int, handover: Handover) -> None:
-    """Go on where the ancestor ended. Its deadline stands; only echoes of our own heartbeats extend it.
+def import_state(state: State, now_ns: int, handover: Handover) -> None:
+    """Go on where the predecessor ended. Its deadline stands; only echoes of our own heartbeats extend it.
 
     Raises LookupError, TypeError or ValueError if this release cannot read the handover.
     """
@@ -132,25 +132,25 @@ def inherit(state: State, now_ns: int, handover: Handover) -> None:
     for group, cause, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Unavailability(cause), count)
     _take_filter(state, handover)
-    # The core sends this only on a change, and the heir's shell has not heard it yet.
+    # The core sends this only on a change, and the successor's shell has not heard it yet.
     state.out.append(WantVote(state.wants_vote))
 
 
 def _take_filter(state: State, handover: Handover) -> None:
-    """Write tables, planes, lease and routes again: the heir may have a new filter."""
-    state.planes = tuple(Planes(*planes) for planes in handover["planes"])
+    """Write tables, bitmaps, lease and routes again: the successor may have a new filter."""
+    state.bitmaps = tuple(Bitmaps(*bitmaps) for bitmaps in handover["planes"])
     state.contested = tuple(handover["contested"])
-    state.shares = state.unanswered = (0,) * len(state.planes)
+    state.shares = state.unanswered = (0,) * len(state.bitmaps)
     if handover["tables"] != NO_CONFIG:
         state.tables = state.settings = state.configs[ConfigId(handover["tables"])]
         state.out.append(WriteTables(state.tables.config_id))
     if state.view.config_id == state.settings.config_id:
-        state.shares = state.view.shares(state.me, state.plane_of)
-    state.vouched = frozenset(name for name, its in zip(state.settings.groups, state.planes, strict=False) if its.own)
+        state.shares = state.view.shares(state.me, state.bitmap_of)
+    state.vouched = frozenset(name for name, its in zip(state.settings.groups, state.bitmaps, strict=False) if its.own)
     state.add_peers(state.view.voter_set.voters)
     state.keep_time()
     state.lease.deadline_ns, state.lease.proven = state.written_deadline_ns, state.opened
-    state.out += [WritePlanes(state.planes), WriteLease(state.written_deadline_ns)]
+    state.out += [WriteBitmaps(state.bitmaps), WriteLease(state.written_deadline_ns)]
     if state.start is not None:
         direct(state, state.start.holders)
     guard(state)

@@ -85,7 +85,7 @@ def _changes(state: State, before: View, view: View) -> None:
         state.emit(EventType.MEMBER_READY, f"{state.name(node)} {does}", member=node, epoch=view.epoch)
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
-    _hindered(state, before, view)
+    _unavailable(state, before, view)
     is_ours = state.settings.config_id == view.config_id  # Otherwise we do not know the names of the view's groups.
     for group, (old, new) in enumerate(zip(before.weights, view.weights, strict=True)):
         if old == new:
@@ -97,17 +97,17 @@ def _changes(state: State, before: View, view: View) -> None:
                 state.emit(EventType.WEIGHT_CHANGED, text, member=number, group=group, weight=weight, epoch=view.epoch)
 
 
-def _hindered(state: State, before: View, view: View) -> None:
+def _unavailable(state: State, before: View, view: View) -> None:
     """Which nodes give their share of a group to others, and which have it back."""
     if not state.settings.config_id == before.config_id == view.config_id:
         return  # We do not know the names of these views' groups.
     for group, name in enumerate(state.settings.groups):
-        was, now = (one.hindered[group] if group < len(one.hindered) else frozenset() for one in (before, view))
+        was, now = (one.unavailable[group] if group < len(one.unavailable) else frozenset() for one in (before, view))
         to = sorted({NodeId(owner) for owner in view.owners[group]} & view.members)
         for node in sorted((now - was) & view.members):
             text = f"{state.name(node)} gives its clients of {name} to {', '.join(map(state.name, to))}"
             state.emit(EventType.SHARE_GIVEN, text, member=node, group=name, to=to, epoch=view.epoch)
-        # A drained node, or one without a weight, no longer counts as hindered, but it takes no clients.
+        # A drained node, or one without a weight, no longer counts as unavailable, but it takes no clients.
         for node in sorted(node for node in was - now if view.weight(group, node)):
             text = f"{state.name(node)} takes clients of {name} again"
             state.emit(EventType.SHARE_TAKEN, text, member=node, group=name, epoch=view.epoch)

@@ -11,9 +11,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from farmd.cluster.protocol.asking import as_it_is
-from farmd.cluster.protocol.burden import hindered, told
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.intent import Hindered, ViewIntent
+from farmd.cluster.protocol.penalty import told, unavailable
+from farmd.cluster.protocol.values.intent import UnavailableNodes, ViewIntent
 from farmd.cluster.protocol.values.messages import PreVoteReply
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.buckets import NO_OWNERS
@@ -74,8 +74,8 @@ def next_view(state: State, now_ns: int, view_intent: ViewIntent, poll: Poll | N
     joiners = _joiners(state, now_ns, stay, config_id, poll) - view_intent.leaving
     lacking = frozenset(node for node in stay if _lacks(state, node, config_id))
     members = stay | joiners
-    idle = _by_name(state, config_id, hindered(state, now_ns, members - lacking, view_intent))
-    view_intent = view_intent if view_intent.hindered == idle else replace(view_intent, hindered=idle)
+    idle = _by_name(state, config_id, unavailable(state, now_ns, members - lacking, view_intent))
+    view_intent = view_intent if view_intent.unavailable == idle else replace(view_intent, unavailable=idle)
     return NextView(members, view_intent, not_before_ns, config_id, lacking)
 
 
@@ -107,7 +107,7 @@ def recast_weights(in_view: bytes, old_file: bytes, new_file: bytes) -> bytes:
     return bytes(new if new != old else now for now, old, new in zip(in_view, old_file, new_file, strict=True))
 
 
-def _by_name(state: State, config_id: ConfigId, idle: Hindered) -> Hindered:
+def _by_name(state: State, config_id: ConfigId, idle: UnavailableNodes) -> UnavailableNodes:
     """Reorder `idle` from the groups of the adopted view to the groups of `config_id`, matched by name."""
     old, new = state.configs.get(state.view.config_id), state.configs[config_id]
     if old is new or not idle:
@@ -203,7 +203,7 @@ def _unsettled(state: State, now_ns: int, node: NodeId) -> bool:
     """Whether a view that can wait should wait for `node`.
 
     The promise to a quiet member would delay every lease. After an outage the leases must come back first, because a
-    node that adopts a view without its lease gives up the connections of all buckets that move (`planes_under`).
+    node that adopts a view without its lease gives up the connections of all buckets that move (`bitmaps_under`).
     Renewing takes two heartbeats. A lease that has not come back after two promises holds nothing up any more.
     """
     if node == state.me:
@@ -293,7 +293,7 @@ def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeI
     """
     view, in_force = state.view, state.configs.get(state.view.config_id)
     said, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
-    for group, nodes in in_force.copies.items() if in_force is not None else ():
+    for group, nodes in in_force.replicas.items() if in_force is not None else ():
         is_willing = node in nodes and (group >= len(said) or said[group] <= Unavailability.RECOVERING)
         if is_willing and not any(view.weights[group][member] for member in stay):
             waits_ns.append(state.settings.timing.hold_down_ns if view.weights[group][node] and nodes & stay else 0)

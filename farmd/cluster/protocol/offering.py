@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.serving import beat, open_share, planes_under, use_config, without_taken, write
+from farmd.cluster.protocol.serving import beat, bitmaps_under, open_share, use_config, without_taken, write
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.view import NO_BALLOT
 
@@ -20,9 +20,9 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
     force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
     if force is not None and (state.tables is None or state.tables.config_id != force.config_id):
         # We lacked the configuration in force. The view may still give us a share, if its proposer did not know that.
-        write(state, now_ns, without_taken(state, state.view, force, planes_under(state, force)))
+        write(state, now_ns, without_taken(state, state.view, force, bitmaps_under(state, force)))
         use_config(state, now_ns, force)
-        state.shares = state.view.shares(state.me, state.plane_of)
+        state.shares = state.view.shares(state.me, state.bitmap_of)
         state.contested = state.start.contested if state.start is not None else (0,) * len(state.shares)
         state.opened = False
         open_share(state, now_ns)

@@ -17,7 +17,7 @@ from __future__ import annotations
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import ReplaySyns
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.buckets import plane_from_bits
+from farmd.model.buckets import bitmap_from_bits
 
 LOOK_BACK_NS = 4_000_000_000
 """Clients send a SYN again 1, 3 and 7 s after the first, so every waiting client has sent one within this time."""
@@ -31,7 +31,7 @@ SPREAD_NS = 20_000_000
 
 def replay(state: State, now_ns: int, before: tuple[int, ...]) -> None:
     """Our share has opened; `before` are the buckets, by group, that were open here already."""
-    _answer(state, now_ns, tuple(new.own ^ (new.own & old) for new, old in zip(state.planes, before, strict=True)))
+    _answer(state, now_ns, tuple(new.own ^ (new.own & old) for new, old in zip(state.bitmaps, before, strict=True)))
 
 
 def replay_elsewhere(state: State, now_ns: int) -> None:
@@ -41,21 +41,21 @@ def replay_elsewhere(state: State, now_ns: int) -> None:
             return  # Buckets mean other clients now.
         moved = []
         for old, new in zip(state.replaced.owners, state.view.owners, strict=False):
-            mine = state.plane_of(new, state.me)
-            moved.append(plane_from_bits(was != now for was, now in zip(old, new, strict=True)) & ~mine)
+            mine = state.bitmap_of(new, state.me)
+            moved.append(bitmap_from_bits(was != now for was, now in zip(old, new, strict=True)) & ~mine)
         _answer(state, now_ns, tuple(moved))
 
 
 def _answer(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
     """Replay SYNs of `moved` buckets: now if the old owner cannot have answered them, later if it may have."""
-    replaced, hindered = state.replaced, state.view.hindered
+    replaced, unavailable = state.replaced, state.view.unavailable
     unfit = state.unfit_nodes()
     free, later = [], []
     for group, (gained, contested) in enumerate(zip(moved, state.contested, strict=True)):
         wait = gained & contested
         if replaced is not None and wait and replaced.config_id == state.view.config_id:
-            for node in unfit | hindered[group] if hindered else unfit:
-                wait ^= wait & replaced.share(group, node, state.plane_of)
+            for node in unfit | unavailable[group] if unavailable else unfit:
+                wait ^= wait & replaced.share(group, node, state.bitmap_of)
         free.append(gained ^ wait)
         later.append(wait)
     if any(free):
@@ -74,7 +74,7 @@ def replay_later(state: State, now_ns: int) -> None:
     if state.gap_ns:
         state.gap_ns, state.replay_ns = 0, now_ns + LONG_TRIP_NS
     else:
-        state.unanswered, state.replay_ns = (0,) * len(state.planes), FAR_NS
+        state.unanswered, state.replay_ns = (0,) * len(state.bitmaps), FAR_NS
 
 
 def _since_ns(state: State, now_ns: int) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does with its planes and its lease: release, promise, start, open, renew, close.
+"""What a node does with its bitmaps and its lease: release, promise, start, open, renew, close.
 
 Every function takes the node's state and the time, and appends commands. Rules by number are those of `core`.
 """
@@ -10,21 +10,21 @@ from collections.abc import Mapping
 from itertools import zip_longest
 
 from farmd.cluster.protocol.beating import send_now, send_regular
-from farmd.cluster.protocol.burden import guard
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
+from farmd.cluster.protocol.penalty import guard
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere
-from farmd.cluster.protocol.values.commands import Announce, Send, WriteLease, WritePlanes, WriteRoutes, WriteTables
+from farmd.cluster.protocol.values.commands import Announce, Send, WriteBitmaps, WriteLease, WriteRoutes, WriteTables
 from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import HELD_GRACE_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
+from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release, settle
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId
 from farmd.model.placement import added, displaced
-from farmd.model.planes import CLOSED, Planes, acquire, closed_anew, forget_held, release, settle
 from farmd.model.routes import announcer, following, holders, spokesman
 from farmd.model.view import NO_BALLOT, View
 
@@ -66,12 +66,12 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     expire(state, now_ns)
     view = proposal.view
     config = state.configs.get(view.config_id)
-    planes = planes_under(state, config)
-    shares = view.shares(state.me, state.plane_of) if config else (0,) * len(planes)
+    bitmaps = bitmaps_under(state, config)
+    shares = view.shares(state.me, state.bitmap_of) if config else (0,) * len(bitmaps)
     # An unfit node that is left out gets no lease. If it kept its connections, the new owners would not reset them.
     keep_nothing = state.leaving or ((state.alone or state.unfit) and state.me not in view.members)
     kept = tuple(
-        CLOSED if keep_nothing else release(group, share) for group, share in zip(planes, shares, strict=True)
+        CLOSED if keep_nothing else release(group, share) for group, share in zip(bitmaps, shares, strict=True)
     )  # fmt: skip
     write(state, now_ns, without_taken(state, view, config, kept))
     use_config(state, now_ns, config)
@@ -92,40 +92,42 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     beat(state, now_ns, is_for_voters=True)
 
 
-def without_taken(state: State, view: View, config: Settings | None, planes: tuple[Planes, ...]) -> tuple[Planes, ...]:
-    """`planes` without connections to a database that another node takes.
+def without_taken(
+    state: State, view: View, config: Settings | None, bitmaps: tuple[Bitmaps, ...]
+) -> tuple[Bitmaps, ...]:
+    """`bitmaps` without connections to a database that another node takes.
 
     The daemons here may hang while the old database runs on. Its clients would then read stale data.
     """
-    left, used = list(planes), config or state.tables
-    # A node without tables holds nothing. Its files may have more groups than the planes that it has inherited.
+    left, used = list(bitmaps), config or state.tables
+    # A node without tables holds nothing. Its files may have more groups than the bitmaps that it has inherited.
     for group in used.fenced if used else ():
         others = view.members - {state.me}
-        shares = (view.share(group, node, state.plane_of) for node in others) if config else (ALL_BUCKETS,)
+        shares = (view.share(group, node, state.bitmap_of) for node in others) if config else (ALL_BUCKETS,)
         for taken in shares:
             left[group] = forget_held(left[group], taken)
     return tuple(left)
 
 
-def planes_under(state: State, config: Settings | None) -> tuple[Planes, ...]:
-    """This node's planes by group of `config`, closed to new clients where its buckets mean other clients than now.
+def bitmaps_under(state: State, config: Settings | None) -> tuple[Bitmaps, ...]:
+    """This node's bitmaps by group of `config`, closed to new clients where its buckets mean other clients than now.
 
     Until this node has opened its share of the present view, another node may still serve by an older configuration.
     That configuration may have a rule that the present one lacks. So groups with a new rule are closed too, or both
-    nodes would answer. After a lost lease all planes are closed: other nodes may have reset this node's connections.
+    nodes would answer. After a lost lease all bitmaps are closed: other nodes may have reset this node's connections.
     """
-    now = (CLOSED,) * len(state.planes) if state.lost else state.planes
+    now = (CLOSED,) * len(state.bitmaps) if state.lost else state.bitmaps
     if config is None or _is_used(state, config):
         return now
     before = state.tables.placement if state.tables is not None else ()
     moved = (displaced if state.opened else added)(before, config.placement)
-    used = any(planes.claims for planes in now)
+    used = any(bitmaps.claims for bitmaps in now)
     groups = len(config.groups)
-    planes = (now + (CLOSED,) * groups)[:groups]
-    kept = [closed_anew(used) if group in moved else each for group, each in enumerate(planes)]
+    bitmaps = (now + (CLOSED,) * groups)[:groups]
+    kept = [closed_anew(used) if group in moved else each for group, each in enumerate(bitmaps)]
     had = dict(zip(state.tables.groups, now, strict=False)) if state.tables is not None else {}
     for group in config.fenced.intersection(moved):  # Another node may still serve a database that this one never had.
-        kept[group] = Planes(held=had.get(config.groups[group], CLOSED).claims)
+        kept[group] = Bitmaps(held=had.get(config.groups[group], CLOSED).claims)
     return tuple(kept)
 
 
@@ -225,8 +227,8 @@ def help_on(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
 def claims_of(state: State) -> tuple[int, ...]:
     """By group of the view, the buckets of which this node may have connections; all, if it uses other tables."""
     if state.tables is not None and state.tables.config_id == state.view.config_id:
-        return tuple(planes.claims for planes in state.planes)
-    used = any(planes.claims for planes in state.planes)
+        return tuple(bitmaps.claims for bitmaps in state.bitmaps)
+    used = any(bitmaps.claims for bitmaps in state.bitmaps)
     return (ALL_BUCKETS if used else 0,) * len(state.view.owners)
 
 
@@ -242,14 +244,14 @@ def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
     contested = [0] * len(owners)
     for node, claimed in claims.items():
         if len(claimed) == len(owners):
-            for group, plane in enumerate(claimed):
-                contested[group] |= plane & ~state.view.share(group, node, state.plane_of)
+            for group, bitmap in enumerate(claimed):
+                contested[group] |= bitmap & ~state.view.share(group, node, state.bitmap_of)
     if not state.settings.directed:
         return Start(state.view.ballot, tuple(contested))
     # Only members are holders. Frames may not reach an unfit node, so the holders behind it would get nothing.
-    held = {node: planes for node, planes in claims.items() if node in state.view.members}
+    held = {node: bitmaps for node, bitmaps in claims.items() if node in state.view.members}
     layers = tuple(
-        holders(each, {node: planes[group] for node, planes in held.items() if len(planes) > group})
+        holders(each, {node: bitmaps[group] for node, bitmaps in held.items() if len(bitmaps) > group})
         for group, each in enumerate(owners)
     )
     return Start(state.view.ballot, tuple(contested), layers)
@@ -281,9 +283,9 @@ def open_share(state: State, now_ns: int) -> None:
     state.opened = True
     if not state.alone:
         state.prove()
-    shares = zip(state.planes, shares_to_open(state), state.contested, strict=True)
+    shares = zip(state.bitmaps, shares_to_open(state), state.contested, strict=True)
     opened = tuple(acquire(*each, bereft=state.misses_somebody) for each in shares)
-    before = tuple(planes.own for planes in state.planes)
+    before = tuple(bitmaps.own for bitmaps in state.bitmaps)
     write(state, now_ns, opened)
     replay(state, now_ns, before)
     emit_failover(state, now_ns)
@@ -305,9 +307,11 @@ def expire(state: State, now_ns: int) -> None:
     Connections to a database are given up, because this view may be one that the voters have replaced and forgotten.
     """
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
-        served = any(planes.claims for planes in state.planes)
-        fenced, each = state.settings.fenced, enumerate(state.planes)
-        write(state, now_ns, tuple(CLOSED if group in fenced else Planes(held=planes.held) for group, planes in each))
+        served = any(bitmaps.claims for bitmaps in state.bitmaps)
+        fenced, each = state.settings.fenced, enumerate(state.bitmaps)
+        write(
+            state, now_ns, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in each)
+        )
         is_planned = is_dismissed(state, state.me)
         close_lease(state)
         state.lost |= served
@@ -318,7 +322,7 @@ def expire(state: State, now_ns: int) -> None:
 
 def close(state: State, now_ns: int) -> None:
     """Serve nothing and hold nothing."""
-    write(state, now_ns, (CLOSED,) * len(state.planes))
+    write(state, now_ns, (CLOSED,) * len(state.bitmaps))
     close_lease(state)
 
 
@@ -338,37 +342,37 @@ def end_alone(state: State) -> None:
     state.emit(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
-def write(state: State, now_ns: int, planes: tuple[Planes, ...]) -> None:
-    """Write `planes` if they differ from what the kernel has."""
-    if planes == state.planes:
+def write(state: State, now_ns: int, bitmaps: tuple[Bitmaps, ...]) -> None:
+    """Write `bitmaps` if they differ from what the kernel has."""
+    if bitmaps == state.bitmaps:
         return
     # Each move restarts the drain deadline, so connections of an earlier move may be kept a little longer.
-    if any(new.held | old.held != old.held for new, old in zip_longest(planes, state.planes, fillvalue=CLOSED)):
+    if any(new.held | old.held != old.held for new, old in zip_longest(bitmaps, state.bitmaps, fillvalue=CLOSED)):
         state.held_since_ns = now_ns
-    state.planes = planes
-    state.holding = any(group.held for group in planes)
-    state.fresh = any(group.fresh for group in planes)
-    state.out.append(WritePlanes(planes))
+    state.bitmaps = bitmaps
+    state.holding = any(group.held for group in bitmaps)
+    state.fresh = any(group.fresh for group in bitmaps)
+    state.out.append(WriteBitmaps(bitmaps))
 
 
 def drop_held(state: State, now_ns: int, group: int, buckets: int) -> None:
     """No connection of `buckets` is left here."""
-    planes = list(state.planes)
-    planes[group] = forget_held(planes[group], buckets)
-    write(state, now_ns, tuple(planes))
+    bitmaps = list(state.bitmaps)
+    bitmaps[group] = forget_held(bitmaps[group], buckets)
+    write(state, now_ns, tuple(bitmaps))
 
 
 def check_settled(state: State, now_ns: int) -> None:
     """Settle `fresh` when no live peer holds moved connections any more, and let go of both at the drain deadline."""
     deadline = state.settings.drain_deadline_ns
     if state.holding and now_ns >= next_settling_ns(state):
-        write(state, now_ns, tuple(forget_held(planes, planes.held) for planes in state.planes))
+        write(state, now_ns, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
     if not state.fresh:
         return
     over = state.started_ns is not None and now_ns - state.started_ns >= deadline
     if over or not any(_may_hold(state, now_ns, node) for node in state.peers):
-        state.contested = (0,) * len(state.planes)
-        write(state, now_ns, tuple(settle(planes) for planes in state.planes))
+        state.contested = (0,) * len(state.bitmaps)
+        write(state, now_ns, tuple(settle(bitmaps) for bitmaps in state.bitmaps))
 
 
 def _may_hold(state: State, now_ns: int, node: NodeId) -> bool:

@@ -48,8 +48,8 @@ class MemberStates:
             started_ns=state.started_ns,
             phase=_phase(state, now_ns),
             deadline_ns=state.lease.deadline_ns,
-            exclusive=not state.alone or state.settings.third_vote,
-            planes=state.planes,
+            exclusive=not state.alone or state.settings.tiebreaker,
+            bitmaps=state.bitmaps,
             peers=tuple(self._peer(state, now_ns, node) for node in sorted(state.settings.everyone)),
             founded=state.disk is not None,
             voters=VoterSetStatus(state.view.voter_set, self._differs_since_ns, late),
@@ -75,7 +75,7 @@ class MemberStates:
             established=last.established if last else 0,
             held=last.held if last else 0,
             config_ids=last.config_ids if last else (),
-            hindered=last.hindered if last else b"",
+            unavailable=last.unavailable if last else b"",
         )
 
 

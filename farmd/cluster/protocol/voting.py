@@ -15,8 +15,8 @@ from farmd.model.view import NO_BALLOT, Ballot
 def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
     """Rule 2. The first echo under a view is sent at once, because the node may be waiting for it to open.
 
-    A restarted engine that is not an heir gets no promise until our promises to the earlier engine end. Both engines
-    may be running, on two servers of which one is a clone of the other.
+    A restarted engine that is not a successor gets no promise until our promises to the earlier engine end. Both
+    engines may be running, on two servers of which one is a clone of the other.
     """
     line = heartbeat.line or heartbeat.boot
     first = peer.supported_ballot != heartbeat.ballot

@@ -36,7 +36,7 @@ AGREED = {
     "drop_without_rule": "drop_without_rule",
     "drain_deadline_s": "drain_deadline_s",
     "outside_vips": "outside_vips",
-    "third_vote": "third_vote",
+    "third_vote": "tiebreaker",
     "shared_paths": "shared_paths",
     "floating_vips": "floating_vips",
 }

@@ -18,7 +18,7 @@ from farmd.base.errors import ConfigError, Problem
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig, Timing
 from farmd.config.module.values import ModuleConfig
-from farmd.config.shared_paths import SharedPath, shared_mistakes
+from farmd.config.shared_paths import SharedPath, shared_errors
 from farmd.config.toml_text import config_error, read_text, tables
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import Address, Group, Rule
@@ -43,7 +43,7 @@ def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
 
     new = load_any(folder)
     others = [module for module in load_modules(path) if module.name != new.name]
-    return parse(read_text(path), path, modules=[*others, new])  # A conflict is reported as its mistake.
+    return parse(read_text(path), path, modules=[*others, new])  # A conflict is reported as its error.
 
 
 def parse(
@@ -54,12 +54,12 @@ def parse(
     `host_name` is the name of this node if `[node]` does not give one; None asks the kernel. Raises ConfigError.
     """
     from farmd.config.farm.schema import FarmFile
-    from farmd.config.farm.validation import mistakes
+    from farmd.config.farm.validation import validation_errors
     from farmd.config.schema_errors import read_shape
 
     host_name = os.uname().nodename if host_name is None else host_name
     file = read_shape(FarmFile, text, path)
-    if found := mistakes(file, host_name):
+    if found := validation_errors(file, host_name):
         raise config_error(found, text, path)
     if modules:
         from farmd.config.module.folder import Merge, circles
@@ -69,7 +69,7 @@ def parse(
             raise ConfigError(circle)
         modules = with_nodes(file, modules)
         merge = Merge(file, modules)
-        found = mistakes(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
+        found = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
         if problems := (*merge.problems(found), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
@@ -87,11 +87,11 @@ def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> Far
         taken += (
             [(FilePath(one), f"which {module.name} mirrors") for one in module.pair.directories] if module.pair else []
         )
-    if found := list(shared_mistakes(shared, folder, taken)):
+    if found := list(shared_errors(shared, folder, taken)):
         raise config_error(found, text, config.path)
     for module in config.modules:
         others = [*taken, *((folder / one.path, "which is shared already") for one in shared)]
-        if found := list(shared_mistakes(module.shared, None, others)):
+        if found := list(shared_errors(module.shared, None, others)):
             raise ConfigError(tuple(Problem(str(module.file), 0, 0, one.cause, one.next_step) for one in found))
         shared += [replace(one, nodes=module.pair.nodes if module.pair else ()) for one in module.shared]
     return replace(config, shared=tuple(shared), shared_paths=tuple(sorted(one.path for one in shared)))
@@ -108,7 +108,7 @@ def plain_farm(text: str) -> str:
 def without_farm(path: FilePath) -> ServerConfig | None:
     """The settings of a server that is in no farm: `DEFAULT` does not exist, or the file has only a `[node]` table.
 
-    None if there is a farm in it, or a mistake that `load` will report. Raises ConfigError for a mistake in `[node]`.
+    None if there is a farm in it, or an error that `load` will report. Raises ConfigError for an error in `[node]`.
     """
     text = ""
     if path != DEFAULT_CONFIG or path.exists():
@@ -156,7 +156,7 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         delivery=farm.delivery,
         virtual_mac=farm.virtual_mac or virtual_mac(farm.name, farm.delivery),
         gateway=farm.gateway,
-        third_vote=farm.third_vote,
+        tiebreaker=farm.third_vote,
         port=farm.port,
         me=next(member for member in members if member.name == (node.name or host_name)),
         members=members,

@@ -10,7 +10,7 @@ from typing import TypeVar
 from farmd.base.phrases import counted, suggestion
 from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
-from farmd.config.positions import EntryPart, Mistake, Path
+from farmd.config.positions import EntryPart, Path, ValidationError
 from farmd.model.nodes import Role
 from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS, Address, Affinity, Protocol, ports_text
 
@@ -23,7 +23,7 @@ _ANY = {4: IPv4Address(0), 6: IPv6Address(0)}
 _V = TypeVar("_V", bound=Hashable)
 
 
-def mistakes(file: FarmFile, host_name: str, single: Collection[str] = ()) -> list[Mistake]:
+def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = ()) -> list[ValidationError]:
     """Everything wrong with a file whose shape is right. `host_name` names this node if `[node]` does not.
 
     `single` are groups that nobody serves until a node asks for them.
@@ -44,8 +44,8 @@ def mistakes(file: FarmFile, host_name: str, single: Collection[str] = ()) -> li
     ]
 
 
-def traffic_mistakes(file: FarmFile) -> list[Mistake]:
-    """Those of `mistakes` that are about VIPs and rules. The file needs no members for that."""
+def traffic_errors(file: FarmFile) -> list[ValidationError]:
+    """Those of `validation_errors` that are about VIPs and rules. The file needs no members for that."""
     return [*_vips(file), *_rules(file)]
 
 
@@ -70,16 +70,16 @@ def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _
             first[value] = owner
 
 
-def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> Mistake:
+def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> ValidationError:
     listed = f"The members are {', '.join(known)}."
-    return Mistake(path, f'there is no member "{name}"', suggestion(name, known, listed), part)
+    return ValidationError(path, f'there is no member "{name}"', suggestion(name, known, listed), part)
 
 
-def _timing(file: FarmFile) -> Iterator[Mistake]:
+def _timing(file: FarmFile) -> Iterator[ValidationError]:
     heartbeat_ms, lease_ms, preset = file.farm.heartbeat_ms, file.farm.lease_ms, file.farm.timing
     if preset != "default" and (heartbeat_ms, lease_ms) != (None, None):
         cause = f'"{preset}" sets heartbeat and lease, and so does heartbeat_ms or lease_ms'
-        yield Mistake(("farm", "timing"), cause, "Remove this line, or those.")
+        yield ValidationError(("farm", "timing"), cause, "Remove this line, or those.")
     outside = [
         *_outside(
             "heartbeat_ms",
@@ -103,98 +103,112 @@ def _timing(file: FarmFile) -> Iterator[Mistake]:
     if lease_ms < fewest * heartbeat_ms:
         cause = f"the lease is shorter than {fewest} heartbeats: a renewal may take three, and one may get lost"
         step = f"Set lease_ms to {fewest * heartbeat_ms} or more, or heartbeat_ms to {lease_ms // fewest} or less."
-        yield Mistake(("farm", "lease_ms"), cause, step)
+        yield ValidationError(("farm", "lease_ms"), cause, step)
     elif lease_ms > most * heartbeat_ms:
         cause = f"the lease is longer than {most} heartbeats, which costs processor time and speeds no failover up"
         step = f"Set heartbeat_ms to {-(-lease_ms // most)} or more, or lease_ms to {most * heartbeat_ms} or less."
-        yield Mistake(("farm", "lease_ms"), cause, step)
+        yield ValidationError(("farm", "lease_ms"), cause, step)
 
 
-def _outside(key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str) -> Iterator[Mistake]:
+def _outside(
+    key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str
+) -> Iterator[ValidationError]:
     if value is not None and value not in bounds:
         how, why = ("short", why_not_less) if value < bounds.start else ("long", why_not_more)
-        yield Mistake(("farm", key), f"{value} ms is too {how}: {why}", f"Set {key} to {bounds[0]} to {bounds[-1]}.")
+        yield ValidationError(
+            ("farm", key), f"{value} ms is too {how}: {why}", f"Set {key} to {bounds[0]} to {bounds[-1]}."
+        )
 
 
-def _members(file: FarmFile) -> Iterator[Mistake]:
+def _members(file: FarmFile) -> Iterator[ValidationError]:
     names = ((("member", i, "name"), member.name, "") for i, member in enumerate(file.member))
     for path, name, _ in _repeated(names):
-        yield Mistake(path, f'two members are named "{name}"', "Give each member a name of its own.")
+        yield ValidationError(path, f'two members are named "{name}"', "Give each member a name of its own.")
     numbers = ((("member", i, "number"), member.number, member.name) for i, member in enumerate(file.member))
     taken = {member.number for member in file.member}
     free = min(set(range(len(taken) + 1)) - taken)
     for path, number, owner in _repeated(numbers):
-        yield Mistake(path, f'{number} is already the number of "{owner}"', f"Choose a free one, such as {free}.")
+        yield ValidationError(
+            path, f'{number} is already the number of "{owner}"', f"Choose a free one, such as {free}."
+        )
     if all(member.role is Role.WITNESS for member in file.member):
-        yield Mistake(("member", 0, "role"), "every member is a witness", 'Give at least one the role "node".')
+        yield ValidationError(("member", 0, "role"), "every member is a witness", 'Give at least one the role "node".')
 
 
-def _addresses(file: FarmFile) -> Iterator[Mistake]:
+def _addresses(file: FarmFile) -> Iterator[ValidationError]:
     entries = [
         (("member", i, "addresses", j), address, member.name)
         for i, member in enumerate(file.member)
         for j, address in enumerate(member.addresses)
     ]
     for path, address, owner in _repeated(entries):
-        yield Mistake(path, f'{address} is already an address of "{owner}"', "Give each member its own addresses.")
+        yield ValidationError(
+            path, f'{address} is already an address of "{owner}"', "Give each member its own addresses."
+        )
     expected = [address.version for address in file.member[0].addresses]
     for path, address, _ in entries:
         place = int(path[3])
         if place < len(expected) and address.version != expected[place]:
             first = file.member[0]
             cause = f'{address} is IPv{address.version}, but "{first.name}" has IPv{expected[place]} in this place'
-            yield Mistake(path, cause, "List the addresses of every member in the same order of networks.")
+            yield ValidationError(path, cause, "List the addresses of every member in the same order of networks.")
 
 
-def _this_node(file: FarmFile, host_name: str) -> Iterator[Mistake]:
+def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
     known = [member.name for member in file.member]
     name = file.node.name or host_name
     me = next((member for member in file.member if member.name == name), None)
     if me is None and file.node.name:
         # No "Did you mean": a similar name may be another server's.
         step = f"The members are {', '.join(known)}. To rename a server, edit [node] and [[member]] on that server."
-        yield Mistake(("node", "name"), f'there is no member "{name}"', step)
+        yield ValidationError(("node", "name"), f'there is no member "{name}"', step)
     elif me is None:
         step = f'Add name = "..." to [node]: one of {", ".join(known)}.'
-        yield Mistake(("node",), f'this host is named "{name}", but no member has that name', step, EntryPart.KEY)
+        yield ValidationError(
+            ("node",), f'this host is named "{name}", but no member has that name', step, EntryPart.KEY
+        )
     elif me.role is Role.WITNESS and file.node.interfaces:
         step = "Remove interfaces: only nodes filter."
-        yield Mistake(("node", "interfaces"), f'"{name}" is a witness, which has no filter', step, EntryPart.KEY)
+        yield ValidationError(
+            ("node", "interfaces"), f'"{name}" is a witness, which has no filter', step, EntryPart.KEY
+        )
     for path, interface, _ in _repeated((("node", "interfaces", i), n, "") for i, n in enumerate(file.node.interfaces)):
-        yield Mistake(path, f'interface "{interface}" is listed twice', "Remove one of the two.")
+        yield ValidationError(path, f'interface "{interface}" is listed twice', "Remove one of the two.")
 
 
-def _voters(file: FarmFile) -> Iterator[Mistake]:
+def _voters(file: FarmFile) -> Iterator[ValidationError]:
     known = [member.name for member in file.member]
     here: Path = ("farm", "voters")
     if file.farm.voters is None:
         witnesses = sum(member.role is Role.WITNESS for member in file.member)
         if witnesses > MAX_VOTERS:
-            yield Mistake(("member",), f"there are {witnesses} witnesses", f"A farm has at most {MAX_VOTERS} voters.")
+            yield ValidationError(
+                ("member",), f"there are {witnesses} witnesses", f"A farm has at most {MAX_VOTERS} voters."
+            )
         return
     for i, name in enumerate(file.farm.voters):
         if name not in known:
             yield _unknown_member((*here, i), name, known)
     for path, name, _ in _repeated(((*here, i), name, "") for i, name in enumerate(file.farm.voters)):
-        yield Mistake(path, f'"{name}" is listed twice', "Remove one of the two.")
+        yield ValidationError(path, f'"{name}" is listed twice', "Remove one of the two.")
     if len(file.farm.voters) > MAX_VOTERS:
         cause = f"there are {len(file.farm.voters)} voters, more than {MAX_VOTERS}"
-        yield Mistake(here, cause, "Name an odd number of members, or leave voters out.", EntryPart.KEY)
+        yield ValidationError(here, cause, "Name an odd number of members, or leave voters out.", EntryPart.KEY)
     for i, member in enumerate(file.member):
         if member.role is Role.WITNESS and member.name not in file.farm.voters:
             step = "Add it to voters in [farm], or remove the member."
-            yield Mistake(
+            yield ValidationError(
                 ("member", i, "role"), f'"{member.name}" is a witness but not a voter, so it does nothing', step
             )
 
 
-def _profile(file: FarmFile) -> Iterator[Mistake]:
+def _profile(file: FarmFile) -> Iterator[ValidationError]:
     if file.farm.profile is not Profile.AVAILABLE:
         return
     here: Path = ("farm", "profile")
     if file.farm.third_vote:
-        step = 'Use profile = "exclusive": the third vote says who goes on.'
-        yield Mistake(here, 'profile "available" does without a third vote, but there is one', step)
+        step = 'Use profile = "exclusive": the tiebreaker says who goes on.'
+        yield ValidationError(here, 'profile "available" does without a tiebreaker, but there is one', step)
     nodes = sum(member.role is Role.NODE for member in file.member)
     witnesses = len(file.member) - nodes
     if nodes != 2 or witnesses:
@@ -202,17 +216,17 @@ def _profile(file: FarmFile) -> Iterator[Mistake]:
         count += f" and {counted(witnesses, 'witness', 'witnesses')}" if witnesses else ""
         step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a server fails.'
         step = 'Add the second node, or use profile = "exclusive".' if len(file.member) < 2 else step
-        yield Mistake(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
+        yield ValidationError(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
     if file.farm.gateway is None:
         step = 'Add gateway = "...", the router that clients\' packets come through.'
-        yield Mistake(
+        yield ValidationError(
             here,
             'profile "available" needs a gateway so that a node can tell whether it is cut off or its peer is dead',
             step,
         )
 
 
-def _virtual_mac(file: FarmFile) -> Iterator[Mistake]:
+def _virtual_mac(file: FarmFile) -> Iterator[ValidationError]:
     mac, delivery = file.farm.virtual_mac, file.farm.delivery
     if mac is None:
         return
@@ -220,71 +234,77 @@ def _virtual_mac(file: FarmFile) -> Iterator[Mistake]:
     text, group = mac.hex(":"), bool(mac[0] & 1)
     if delivery is Delivery.MULTICAST and not group:
         step = f"Take one whose first byte is odd, such as {mac[0] | 1:02x}."
-        yield Mistake(here, f'{text} is not a group address, which delivery "multicast" needs', step)
+        yield ValidationError(here, f'{text} is not a group address, which delivery "multicast" needs', step)
     elif delivery is Delivery.FLOOD and group:
         step = f'Take one whose first byte is even, such as {mac[0] & 0xFE:02x}, or delivery = "multicast".'
-        yield Mistake(here, f'{text} is a group address, and delivery "flood" needs a unicast one', step)
+        yield ValidationError(here, f'{text} is a group address, and delivery "flood" needs a unicast one', step)
     elif delivery is Delivery.DIRECTED:
         step = "Remove it: VIPs resolve to the nodes' own addresses."
-        yield Mistake(here, 'delivery "directed" has no virtual MAC', step, EntryPart.KEY)
+        yield ValidationError(here, 'delivery "directed" has no virtual MAC', step, EntryPart.KEY)
 
 
-def _vips(file: FarmFile) -> Iterator[Mistake]:
+def _vips(file: FarmFile) -> Iterator[ValidationError]:
     entries = [(("vip", i, "address"), vip.address, "") for i, vip in enumerate(file.vip)]
     for path, address, _ in _repeated(entries):
-        yield Mistake(path, f"VIP {address} is listed twice", "Remove one of the two.")
+        yield ValidationError(path, f"VIP {address} is listed twice", "Remove one of the two.")
     owners = {address: member.name for member in file.member for address in member.addresses}
     for path, address, _ in entries:
         if address in owners and file.farm.delivery is not Delivery.EXTERNAL:
             step = "A VIP is an address that no host has by itself."
-            yield Mistake(path, f'VIP {address} is an address of member "{owners[address]}"', step)
+            yield ValidationError(path, f'VIP {address} is an address of member "{owners[address]}"', step)
         if address.is_link_local:
-            yield Mistake(path, f"VIP {address} is link-local", "Take an address that clients can route to.")
+            yield ValidationError(path, f"VIP {address} is link-local", "Take an address that clients can route to.")
         if address == file.farm.gateway:
-            yield Mistake(path, f"VIP {address} is the gateway's address", "Take an address that no host has.")
+            yield ValidationError(path, f"VIP {address} is the gateway's address", "Take an address that no host has.")
     for i, vip in enumerate(file.vip):
         if vip.on_host is not None and file.farm.delivery is not Delivery.EXTERNAL:
             cause = f'"on_host" is for delivery "external"; with "{file.farm.delivery}" a VIP is on every node'
-            yield Mistake(("vip", i, "on_host"), cause, 'Remove it, or set delivery = "external".', EntryPart.KEY)
+            yield ValidationError(
+                ("vip", i, "on_host"), cause, 'Remove it, or set delivery = "external".', EntryPart.KEY
+            )
     if file.farm.gateway in owners:
         step = "Name the router that clients' packets come through."
         cause = f'the gateway is member "{owners[file.farm.gateway]}"'
-        yield Mistake(("farm", "gateway"), cause, step)
+        yield ValidationError(("farm", "gateway"), cause, step)
 
 
-def _groups(file: FarmFile, single: Collection[str]) -> Iterator[Mistake]:
+def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
     names = ((("group", i, "name"), group.name, "") for i, group in enumerate(file.group))
     for path, name, _ in _repeated(names):
-        yield Mistake(path, f'two groups are named "{name}"', "Give each group a name of its own.")
+        yield ValidationError(path, f'two groups are named "{name}"', "Give each group a name of its own.")
     groups = group_names(file)
     shared = sum(name not in single for name in groups)
     last: Path = ("group", len(file.group) - 1)
     if shared > MAX_SHARED_GROUPS:
         cause = f'more than {MAX_SHARED_GROUPS} groups exist, counting "{DEFAULT_GROUP}" and modules of mode "farm"'
-        yield Mistake(last, cause, "Let rules that move together share a group or a module.")
+        yield ValidationError(last, cause, "Let rules that move together share a group or a module.")
     elif len(groups) > MAX_GROUPS:
         cause = f'more than {MAX_GROUPS} groups exist, counting each module that has clients or is of mode "light"'
-        yield Mistake(last, cause, "Run some of them in a second farm.")
+        yield ValidationError(last, cause, "Run some of them in a second farm.")
     nodes = {member.name: member.weight for member in file.member if member.role is Role.NODE}
     witnesses = {member.name for member in file.member if member.role is Role.WITNESS}
     for i, group in enumerate(file.group):
         for name in group.weights:
             here: Path = ("group", i, "weights", name)
             if name in witnesses:
-                yield Mistake(here, f'"{name}" is a witness, which has no weight', "Remove it here.", EntryPart.KEY)
+                yield ValidationError(
+                    here, f'"{name}" is a witness, which has no weight', "Remove it here.", EntryPart.KEY
+                )
             elif name not in nodes:
                 yield _unknown_member(here, name, list(nodes), EntryPart.KEY)
         if nodes and group.name not in single and not any((nodes | group.weights).get(name) for name in nodes):
             step = "Give at least one node a weight above 0."
-            yield Mistake(("group", i, "weights"), f'every weight in group "{group.name}" is 0', step, EntryPart.KEY)
+            yield ValidationError(
+                ("group", i, "weights"), f'every weight in group "{group.name}" is 0', step, EntryPart.KEY
+            )
     if nodes and not any(nodes.values()):
         step = "Give at least one node a weight above 0."
-        yield Mistake(("member", 0, "weight"), "every member's weight is 0, so nobody would serve", step)
+        yield ValidationError(("member", 0, "weight"), "every member's weight is 0, so nobody would serve", step)
 
 
-def _rules(file: FarmFile) -> Iterator[Mistake]:
+def _rules(file: FarmFile) -> Iterator[ValidationError]:
     for path, name, _ in _repeated((("rule", i, "name"), rule.name, "") for i, rule in enumerate(file.rule)):
-        yield Mistake(path, f'two rules are named "{name}"', "Give each rule a name of its own.")
+        yield ValidationError(path, f'two rules are named "{name}"', "Give each rule a name of its own.")
     yield from _overlaps(file)
     yield from _affinities(file)
     vips = [str(vip.address) for vip in file.vip]
@@ -292,14 +312,16 @@ def _rules(file: FarmFile) -> Iterator[Mistake]:
     for i, rule in enumerate(file.rule):
         if str(rule.vip) not in vips:
             step = f'Add a [[vip]] with address = "{rule.vip}".'
-            yield Mistake(("rule", i, "vip"), f"there is no VIP {rule.vip}", suggestion(str(rule.vip), vips, step))
+            yield ValidationError(
+                ("rule", i, "vip"), f"there is no VIP {rule.vip}", suggestion(str(rule.vip), vips, step)
+            )
         if rule.group not in groups:
             step = f'Add a [[group]] with name = "{rule.group}".'
             cause = f'there is no group "{rule.group}"'
-            yield Mistake(("rule", i, "group"), cause, suggestion(rule.group, groups, step))
+            yield ValidationError(("rule", i, "group"), cause, suggestion(rule.group, groups, step))
 
 
-def _overlaps(file: FarmFile) -> Iterator[Mistake]:
+def _overlaps(file: FarmFile) -> Iterator[ValidationError]:
     """Each rule that names a port of a rule before it."""
     before: dict[tuple[Address, Protocol], list[RuleTable]] = {}
     for i, rule in enumerate(file.rule):
@@ -308,12 +330,12 @@ def _overlaps(file: FarmFile) -> Iterator[Mistake]:
             if rule.port.start < other.port.stop and other.port.start < rule.port.stop:
                 named = f"port{'s' * (len(other.port) > 1)} {ports_text(other.port)}"
                 cause = f'rule "{other.name}" already names {rule.protocol} {named} of {rule.vip}'
-                yield Mistake(("rule", i, "port"), cause, "Remove one of the two, or change its port.")
+                yield ValidationError(("rule", i, "port"), cause, "Remove one of the two, or change its port.")
                 break
         others.append(rule)
 
 
-def _affinities(file: FarmFile) -> Iterator[Mistake]:
+def _affinities(file: FarmFile) -> Iterator[ValidationError]:
     for i, rule in enumerate(file.rule):
         if rule.affinity is not Affinity.PACKET_ID:
             continue
@@ -321,12 +343,12 @@ def _affinities(file: FarmFile) -> Iterator[Mistake]:
         step = 'Use "client-ip-port", which places each connection on its own.'
         if rule.protocol is Protocol.TCP:
             cause = '"packet-id" is for UDP: it would send the packets of one TCP connection to different nodes'
-            yield Mistake(here, cause, step)
+            yield ValidationError(here, cause, step)
         elif rule.vip.version == 6:
-            yield Mistake(here, '"packet-id" is for IPv4: IPv6 packets have no id', step)
+            yield ValidationError(here, '"packet-id" is for IPv4: IPv6 packets have no id', step)
 
 
-def _health(file: FarmFile) -> Iterator[Mistake]:
+def _health(file: FarmFile) -> Iterator[ValidationError]:
     if file.health is None:
         return
     place, here = file.health.listen, ("health", "listen")
@@ -334,30 +356,32 @@ def _health(file: FarmFile) -> Iterator[Mistake]:
         addresses = {file.metrics.listen.address, place.address}
         if len(addresses) == 1 or any(address.is_unspecified for address in addresses):
             step = "Give one of the two another port."
-            yield Mistake(here, f"[metrics] uses port {place.port} already", step)
+            yield ValidationError(here, f"[metrics] uses port {place.port} already", step)
     for rule in file.rule:
         if (
             rule.protocol is Protocol.TCP
             and place.port in rule.port
             and place.address in (rule.vip, _ANY[rule.vip.version])
         ):
-            yield Mistake(here, f'rule "{rule.name}" uses port {place.port} already', "Choose a port that no rule has.")
+            yield ValidationError(
+                here, f'rule "{rule.name}" uses port {place.port} already', "Choose a port that no rule has."
+            )
 
 
-def _bgp(file: FarmFile, single: Collection[str]) -> Iterator[Mistake]:
+def _bgp(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
     if not file.farm.bgp:
         return
     delivery = file.farm.delivery
     if delivery not in (Delivery.DIRECTED, Delivery.EXTERNAL):
         cause = f'a router sends each packet to one node, and with delivery "{delivery}" no node passes it on'
         step = 'Set delivery = "directed" if the nodes share a subnet, and else "external".'
-        yield Mistake(("farm", "bgp"), cause, step, EntryPart.KEY)
+        yield ValidationError(("farm", "bgp"), cause, step, EntryPart.KEY)
     for i in (i for i, vip in enumerate(file.vip) if vip.on_host is False):
         cause = "with BGP, packets reach the nodes with the VIP as their destination"
-        yield Mistake(("vip", i, "on_host"), cause, "Remove this line.", EntryPart.KEY)
+        yield ValidationError(("vip", i, "on_host"), cause, "Remove this line.", EntryPart.KEY)
     owners: dict[Address, str] = {}
     for i, rule in enumerate(file.rule if delivery is Delivery.EXTERNAL else ()):
         if rule.group in single and owners.setdefault(rule.vip, rule.group) != rule.group:
             both = f'"{owners[rule.vip]}" and "{rule.group}"'
             cause = f"modules {both} may run on different nodes, but BGP brings all of VIP {rule.vip} to one"
-            yield Mistake(("rule", i, "vip"), cause, "Give each of them a VIP of its own.")
+            yield ValidationError(("rule", i, "vip"), cause, "Give each of them a VIP of its own.")

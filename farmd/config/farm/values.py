@@ -219,7 +219,7 @@ class ClusterConfig:
     state_dir: Path
     metrics: Listen | None = None
     """Where Prometheus may ask; None: nowhere."""
-    third_vote: str = ""
+    tiebreaker: str = ""
     """The store that decides which of two servers goes on without the other (`store_url`); "": none."""
     health: Listen | None = None
     """Where load balancers may ask whether this node should get new clients; None: nowhere."""
@@ -334,7 +334,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
     @property
     def fenced(self) -> frozenset[int]:
         """The groups of modules with data: only the node that has the group may answer its clients."""
-        return frozenset(self.copies)
+        return frozenset(self.replicas)
 
     @property
     def has_database(self) -> bool:
@@ -342,7 +342,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
         return any(module.pair is not None and self.me.name in module.pair.nodes for module in self.modules)
 
     @property
-    def copies(self) -> dict[int, frozenset[NodeId]]:
+    def replicas(self) -> dict[int, frozenset[NodeId]]:
         """By group of a module with data, the two nodes that have them."""
         pairs = {module.name: module.pair.nodes for module in self.modules if module.pair is not None}
         return {

@@ -24,7 +24,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
-from farmd.config.positions import Mistake
+from farmd.config.positions import ValidationError
 from farmd.config.store_url import check_place
 from farmd.config.toml_text import config_error, read_text
 from farmd.findings.catalogue.mirror_settings import (
@@ -49,7 +49,7 @@ from farmd.model.nodes import NodeId
 
 FILE = "mirror.toml"
 STARTED_WITH = "started-with"
-"""The settings of the agent's last start. They name the directories while FILE has a mistake."""
+"""The settings of the agent's last start. They name the directories while FILE has an error."""
 NEXT, NEXT_REFUSED = "next.toml", "next-refused"
 """Settings with other directories or exclusions for the agent's next start; and why that start did not take them."""
 WANTED = "wanted"
@@ -331,7 +331,7 @@ def _arbiter(text: str) -> None:
 def load(folder: Path) -> MirrorConfig:
     """Read the mirror's settings from `folder`. Raises NotFound, or ConfigError with line and column.
 
-    A changed `path` is a mistake, too: farmd would hide the wrong directory, and leave the copy open to programs.
+    A changed `path` is an error, too: farmd would hide the wrong directory, and leave the replica open to programs.
     """
     path, last = folder / FILE, _recalled(folder)
     if last is None and (folder / FIRST_FILE).exists() and not path.exists():
@@ -376,7 +376,7 @@ def _recalled(folder: Path) -> MirrorConfig | None:
 
 
 def load_or_recall(folder: Path) -> MirrorConfig:
-    """As `load`. But if the file has a mistake, return the settings of the agent's last start, if there are any."""
+    """As `load`. But if the file has an error, return the settings of the agent's last start, if there are any."""
     try:
         return load(folder)
     except ConfigError:
@@ -406,7 +406,8 @@ def parse(text: str, path: Path) -> MirrorConfig:
     file = read_shape(MirrorFile, text, path).model_dump(exclude_unset=True)
     config = MirrorConfig(directories=named(from_json(tuple[Directory, ...], file.pop("directory"))), **file)
     found = [
-        Mistake(place, f"{error.subject}: {error.cause}", f"{error.next_step}.") for place, error in _faults(config)
+        ValidationError(place, f"{error.subject}: {error.cause}", f"{error.next_step}.")
+        for place, error in _faults(config)
     ]
     if found:
         raise config_error(found, text, path)
@@ -457,8 +458,8 @@ def clash(config: MirrorConfig, state: Path) -> FarmError | None:
 def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> None:
     """Write the settings to `folder`, which is made.
 
-    Raises Refused if it has settings already: its record may belong to the only good copy. `replace_it` allows it, for
-    new settings of the same mirror. A running agent adopts a new `listen`, `peer` or `arbiter`; the other settings
+    Raises Refused if it has settings already: its record may belong to the only good replica. `replace_it` allows it,
+    for new settings of the same mirror. A running agent adopts a new `listen`, `peer` or `arbiter`; the other settings
     count from its next start.
     """
     path = folder / FILE

@@ -12,7 +12,7 @@ from farmd.base.errors import BadRequest, ConfigError, Problem
 from farmd.config.edit import Remove, edit
 from farmd.config.module.reader import MODULE_FILE, load_module, plain_module
 from farmd.config.module.values import CheckKind, ModuleConfig
-from farmd.config.positions import Mistake
+from farmd.config.positions import ValidationError
 from farmd.config.text_file import encoding_of
 from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.model.nodes import Role
@@ -132,8 +132,8 @@ class Merge:
             vips = [vip.model_copy(update={"on_host": True}) if vip.address in routed else vip for vip in vips]
         self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
 
-    def problems(self, found: Sequence[Mistake]) -> Iterator[Problem]:
-        """Mistakes of the merged file that come from a module, with the module's file as their place."""
+    def problems(self, found: Sequence[ValidationError]) -> Iterator[Problem]:
+        """Errors of the merged file that come from a module, with the module's file as their place."""
         own = dict(zip(self._homes, self._own, strict=True))
         for one in found:
             table, index = (one.path[0], one.path[1]) if len(one.path) > 1 else ("", 0)

@@ -18,7 +18,7 @@ from farmd.base.packages import install_advice
 from farmd.base.phrases import last_line, listed, suggestion
 from farmd.config.durations import seconds
 from farmd.config.module.values import ModuleConfig, OcfAgent
-from farmd.config.positions import EntryPart, Mistake
+from farmd.config.positions import EntryPart, ValidationError
 from farmd.findings.catalogue import ocf as found
 from farmd.findings.finding import Finding
 
@@ -119,13 +119,13 @@ def agent_environment(module: ModuleConfig, agent: OcfAgent) -> dict[str, str]:
     }
 
 
-def agent_mistakes(module: ModuleConfig, warn: Callable[[Finding], None]) -> Iterator[Mistake]:
+def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Iterator[ValidationError]:
     """What keeps the module's agents from running on this server. Runs their `meta-data`, and no other action."""
     for i, agent in enumerate(module.agents):
         for name in filter(_SECRET.search, agent.parameters):
             cause = f'"{name}" looks like a secret, and revisions, backups and local users would see it'
             step = f'Put it into a file on each node, and write secret_files = {{ {name} = "/etc/PATH" }}.'
-            yield Mistake(("ocf", i, "parameters", name), cause, step, EntryPart.KEY)
+            yield ValidationError(("ocf", i, "parameters", name), cause, step, EntryPart.KEY)
         path = agent_path(module, agent)
         if not os.path.isfile(path):
             known = [one.name for one in path.parent.glob("[!.]*")]
@@ -135,7 +135,7 @@ def agent_mistakes(module: ModuleConfig, warn: Callable[[Finding], None]) -> Ite
                 package = "resource-agents for clouds" if is_for_cloud else "resource-agents"
                 step = f"{install_advice(package)} on every node of the module"
             cause = f"there is no agent {agent.agent if agent.agent.startswith('bin/') else path} on this server"
-            yield Mistake(("ocf", i, "agent"), cause, suggestion(path.name, known, f"{step}."))
+            yield ValidationError(("ocf", i, "agent"), cause, suggestion(path.name, known, f"{step}."))
             continue
         try:
             meta = _ask(module, agent, path)
@@ -143,25 +143,29 @@ def agent_mistakes(module: ModuleConfig, warn: Callable[[Finding], None]) -> Ite
         except (OSError, ValueError) as error:
             warn(found.NO_META_DATA(agent=agent.agent, cause=reason(error) if isinstance(error, OSError) else error))
             continue
-        yield from _parameter_mistakes(i, agent, meta)
+        yield from _parameter_errors(i, agent, meta)
         if tool:
             warn(found.ASKS_PACEMAKER(agent=agent.agent, tool=tool[0].decode()))
         elif "promote" in meta.timeouts_s:
             warn(found.NEVER_PROMOTED(agent=agent.agent))
 
 
-def _parameter_mistakes(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[Mistake]:
+def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[ValidationError]:
     known = f"Its parameters are {listed(meta.parameters)}." if meta.parameters else "It has none."
     steps = set()
     for key, given in (("parameters", agent.parameters), ("secret_files", agent.secret_files)):
         for name in (name for name in given if name not in (*meta.parameters, *_FOR_ALL)):
             steps.add(step := suggestion(name, meta.parameters, known))
-            yield Mistake(("ocf", i, key, name), f'agent {agent.agent} has no parameter "{name}"', step, EntryPart.KEY)
+            yield ValidationError(
+                ("ocf", i, key, name), f'agent {agent.agent} has no parameter "{name}"', step, EntryPart.KEY
+            )
     for name in meta.required:
         is_misspelt = suggestion(name, [name], "") in steps
         if not (agent.parameters.get(name) or name in agent.secret_files or is_misspelt):
             cause = f'agent {agent.agent} needs the parameter "{name}"'
-            yield Mistake(("ocf", i, "parameters"), cause, f'Add {name} = "..." to `parameters`.', EntryPart.KEY)
+            yield ValidationError(
+                ("ocf", i, "parameters"), cause, f'Add {name} = "..." to `parameters`.', EntryPart.KEY
+            )
 
 
 def _ask(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:

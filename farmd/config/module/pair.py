@@ -3,7 +3,7 @@
 
 The register decides whose data count when the two nodes have lost each other. It is on the disks of a majority of the
 farm's voters: the same majority that lets one of the two have the module's clients. Two servers without a third ask the
-store that has their farm's third vote.
+store that has their farm's tiebreaker.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
     peer = next(member for member in config.members if member.name == pair.nodes[2 - number])
     voters = ",".join(f"{number}={place}" for number, place in register_places(config).items())
     identity = hashlib.sha256(f"{config.farm}\n{module.name}".encode()).hexdigest()[:32]
-    store = config.third_vote
+    store = config.tiebreaker
     if store.startswith("file:"):
-        store += f"/{identity}"  # A farm's third vote names a folder, a mirror's arbiter a file.
+        store += f"/{identity}"  # A farm's tiebreaker names a folder, a mirror's arbiter a file.
     usual = MirrorConfig(
         name=module.name,
         mirror=identity,

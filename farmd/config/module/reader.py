@@ -32,8 +32,8 @@ from farmd.config.module.values import (
     host_port,
     service_checks,
 )
-from farmd.config.positions import EntryPart, Mistake
-from farmd.config.shared_paths import shared_mistakes
+from farmd.config.positions import EntryPart, ValidationError
+from farmd.config.shared_paths import shared_errors
 from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.rules import ports_text
@@ -70,7 +70,7 @@ def parse_module(text: str, path: FilePath) -> ModuleConfig:
     from farmd.config.schema_errors import read_shape
 
     file = read_shape(ModuleFile, text, path)
-    if found := [*_mistakes(file)]:
+    if found := [*_validation_errors(file)]:
         raise config_error(found, text, path)
     return _module(file, path.parent)
 
@@ -229,30 +229,34 @@ def _target(table: CheckTable) -> tuple[str, str]:
 # -- what entries mean to each other ------------------------------------------------------------------------------
 
 
-def _mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     if file.rule and not file.vip:
-        yield Mistake(("rule", 0), "there is a rule but no VIP", "Add [[vip]] with its address.")
+        yield ValidationError(("rule", 0), "there is a rule but no VIP", "Add [[vip]] with its address.")
     addresses = [vip.address for vip in file.vip]
     for i, address in enumerate(addresses):
         if address in addresses[:i]:
-            yield Mistake(("vip", i, "address"), f"{address} is listed twice", "Remove one of the two.")
+            yield ValidationError(("vip", i, "address"), f"{address} is listed twice", "Remove one of the two.")
     for i, rule in enumerate(file.rule):
         if rule.vip is not None and rule.vip not in addresses:
             listed = ", ".join(map(str, addresses))
-            yield Mistake(("rule", i, "vip"), f"{rule.vip} is not a VIP of this module", f"Its VIPs are {listed}.")
+            yield ValidationError(
+                ("rule", i, "vip"), f"{rule.vip} is not a VIP of this module", f"Its VIPs are {listed}."
+            )
     for unit, settings in file.settings.items():
         if unit not in file.services:
-            yield Mistake(("settings", unit), f'"{unit}" is not a service of this module', "Name one of `services`.")
+            yield ValidationError(
+                ("settings", unit), f'"{unit}" is not a service of this module', "Name one of `services`."
+            )
         for name, value in settings.items():
             if not name.isalnum() or not value.isprintable():
                 step = 'Write them as in the unit\'s [Service] section: Nice = "5".'
-                yield Mistake(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
-    yield from shared_mistakes([table.value() for table in file.shared], None)
-    yield from _pair_mistakes(file)
-    yield from _light_mistakes(file)
-    yield from _check_mistakes(file)
-    yield from _agent_mistakes(file)
-    yield from _rule_mistakes(file)
+                yield ValidationError(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
+    yield from shared_errors([table.value() for table in file.shared], None)
+    yield from _pair_errors(file)
+    yield from _light_errors(file)
+    yield from _check_errors(file)
+    yield from _agent_errors(file)
+    yield from _rule_errors(file)
 
 
 PAIR_KEYS = (
@@ -274,43 +278,45 @@ PAIR_KEYS = (
 """Keys that mean something in mode `mirror` only."""
 
 
-def _pair_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _pair_errors(file: ModuleFile) -> Iterator[ValidationError]:
     from farmd.config.mirror import exclusions
 
     if file.mode is not ModuleMode.MIRROR:
         for key in (key for key in PAIR_KEYS if key in file.model_fields_set):
             step = 'Add mode = "mirror", or remove it.'
-            yield Mistake((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
+            yield ValidationError((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
         return
     if file.nodes and len(set(file.nodes)) != 2:
-        yield Mistake(("nodes",), "a mirror has two nodes", 'Write nodes = ["node1", "node2"].')
+        yield ValidationError(("nodes",), "a mirror has two nodes", 'Write nodes = ["node1", "node2"].')
     elif file.nodes and file.default_primary and file.default_primary not in file.nodes:
         step = f"Its nodes are {' and '.join(file.nodes)}."
-        yield Mistake(("default_primary",), f'"{file.default_primary}" is not a node of this mirror', step)
+        yield ValidationError(("default_primary",), f'"{file.default_primary}" is not a node of this mirror', step)
     if not file.directories:
         step = 'Write directories = ["/srv/db"]; for an application without data use mode = "light".'
-        yield Mistake(("directories",), "nothing says which directories both nodes should have", step)
+        yield ValidationError(("directories",), "nothing says which directories both nodes should have", step)
     for i, path in enumerate(file.directories):
         if not path.startswith("/") or ".." in path.split("/") or not path.strip("/"):
-            yield Mistake(("directories", i), f'"{path[:60]}" is not a directory', 'Write one such as "/srv/db".')
+            yield ValidationError(
+                ("directories", i), f'"{path[:60]}" is not a directory', 'Write one such as "/srv/db".'
+            )
     for key, ids in (("user_ids", file.user_ids), ("group_ids", file.group_ids)):
         names: dict[int, str] = {}
         for name, number in ((name, number) for name, numbers in ids.items() for number in numbers):
             if (other := names.setdefault(number, name)) != name:
                 step = "Give one of them another number on one node: farmd could not tell their files apart."
-                yield Mistake((key, name), f"{number} is a number of {other}, too", step)
+                yield ValidationError((key, name), f"{number} is a number of {other}, too", step)
     for i, pattern in enumerate(file.local):
         if not pattern.strip("/.") or "\0" in pattern or ".." in pattern.split("/"):
             step = 'Write one such as "/srv/cache" or "*.tmp".'
-            yield Mistake(("local", i), f"{pattern[:60]!r} is not a path or a pattern", step)
+            yield ValidationError(("local", i), f"{pattern[:60]!r} is not a path or a pattern", step)
     if file.image and file.exclude:
-        yield Mistake(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
+        yield ValidationError(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):
         if (fault := exclusions.fault(pattern)) is not None:
-            yield Mistake(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')
+            yield ValidationError(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')
 
 
-def _light_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
     places: list[tuple[str | int, ...]] = [
         (key,) for key in ("floating", "priorities", "failback", "failback_delay", "hook") if getattr(file, key)
     ]
@@ -318,73 +324,85 @@ def _light_mistakes(file: ModuleFile) -> Iterator[Mistake]:
         ("check", i, key) for i, one in enumerate(file.check) for key in ("weight", "elects") if getattr(one, key)
     ]
     for place in places if file.mode is not ModuleMode.LIGHT else ():
-        yield Mistake(place, f'"{place[-1]}" means nothing in mode "{file.mode}"', 'Add mode = "light", or remove it.')
+        yield ValidationError(
+            place, f'"{place[-1]}" means nothing in mode "{file.mode}"', 'Add mode = "light", or remove it.'
+        )
     if file.floating and file.rule:
-        yield Mistake(("rule", 0), "a floating VIP has all ports", 'Remove the rules, or "floating".')
+        yield ValidationError(("rule", 0), "a floating VIP has all ports", 'Remove the rules, or "floating".')
     if file.failback_delay and not file.failback:
-        yield Mistake(("failback_delay",), "there is a delay but no failback", "Add failback = true.")
+        yield ValidationError(("failback_delay",), "there is a delay but no failback", "Add failback = true.")
     for i, table in enumerate(file.check):
         if table.weight and (table.action or table.elects or table.when is CheckPhase.RUNNING):
             step = 'Remove "action", "elects" and "when", or the weight.'
-            yield Mistake(("check", i, "weight"), "a check with a weight only shifts the node's priority", step)
+            yield ValidationError(("check", i, "weight"), "a check with a weight only shifts the node's priority", step)
     for i, hook in enumerate(file.hook):
         if sum(map(bool, (hook.on, hook.instance, hook.group))) > 1:
             cause = 'a hook has only one of "on", "instance" and "group"'
-            yield Mistake(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
+            yield ValidationError(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
 
 
-def _agent_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:
     names = [_agent(table).name for table in file.ocf]
     for i, table in enumerate(file.ocf):
         if names[i] in names[:i]:
-            yield Mistake(("ocf", i), f"two agents are named {names[i]}", 'Add name = "..." to one of them.')
+            yield ValidationError(("ocf", i), f"two agents are named {names[i]}", 'Add name = "..." to one of them.')
         for key in ("parameters", "secret_files"):
             for name in getattr(table, key):
                 if not re.fullmatch(r"[\w.-]+", name, re.ASCII):
                     cause, step = f'"{name[:60]}" cannot be a parameter', "Write its name as the agent's meta-data do."
-                    yield Mistake(("ocf", i, key, name), cause, step, EntryPart.KEY)
+                    yield ValidationError(("ocf", i, key, name), cause, step, EntryPart.KEY)
         for name in table.secret_files.keys() & table.parameters:
-            yield Mistake(("ocf", i, "parameters", name), f'"{name}" is in secret_files, too', "Remove it here.")
+            yield ValidationError(
+                ("ocf", i, "parameters", name), f'"{name}" is in secret_files, too', "Remove it here."
+            )
         if not table.routes_vip:
             continue
         if file.mode is ModuleMode.FARM:
             cause = 'a provider routes a VIP to one node, but in mode "farm" all nodes serve'
-            yield Mistake(("ocf", i, "routes_vip"), cause, 'Add mode = "light", or use the provider\'s load balancer.')
+            yield ValidationError(
+                ("ocf", i, "routes_vip"), cause, 'Add mode = "light", or use the provider\'s load balancer.'
+            )
         elif not (file.vip and (file.rule or file.floating)):
             step = "Add [[vip]], and a [[rule]] or floating = true."
-            yield Mistake(("ocf", i, "routes_vip"), "the module serves no VIP", step)
+            yield ValidationError(("ocf", i, "routes_vip"), "the module serves no VIP", step)
         for key in sorted({"action", "fall"} & table.model_fields_set):
             step = "Remove it: farmd repairs a route, and never restarts or moves the module for it."
-            yield Mistake(("ocf", i, key), f'"{key}" means nothing with routes_vip', step)
+            yield ValidationError(("ocf", i, key), f'"{key}" means nothing with routes_vip', step)
 
 
-def _check_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
     names: set[str] = set()
     for i, table in enumerate(file.check):
         given = [key for key in CHECK_KEYS if getattr(table, key) is not None]
         if len(given) != 1:
             what = f"has {' and '.join(given)}" if given else "does not say what to check"
-            yield Mistake(("check", i), f"this check {what}", f"Give it exactly one of {', '.join(CHECK_KEYS)}.")
+            yield ValidationError(
+                ("check", i), f"this check {what}", f"Give it exactly one of {', '.join(CHECK_KEYS)}."
+            )
             continue
         key, target = given[0], str(getattr(table, given[0]))
         if wrong := _wrong_target(key, target):
-            yield Mistake(("check", i, key), f'"{key}" {wrong[0]}', wrong[1])
+            yield ValidationError(("check", i, key), f'"{key}" {wrong[0]}', wrong[1])
             continue
         for name, kinds in _ONLY_FOR.items():
             if name in table.model_fields_set and key not in kinds:
-                yield Mistake(
+                yield ValidationError(
                     ("check", i, name), f'"{name}" means nothing for {key}', f"It is for {' and '.join(kinds)}."
                 )
         if table.certificate is not None and target.startswith("http:"):
-            yield Mistake(("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it.")
+            yield ValidationError(
+                ("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it."
+            )
         check = _check(table, file)
         if (check.phase is CheckPhase.BEFORE) != (
             check.action is ModuleAction.WAIT
         ) and check.action is not ModuleAction.NONE:
             step = 'Use action = "wait" with when = "before", and another action with when = "running".'
-            yield Mistake(("check", i, "action"), f'"{check.action}" does not fit when = "{check.phase}"', step)
+            yield ValidationError(("check", i, "action"), f'"{check.action}" does not fit when = "{check.phase}"', step)
         if check.resource in names:
-            yield Mistake(("check", i), f"two checks are named {check.resource}", 'Add name = "..." to one of them.')
+            yield ValidationError(
+                ("check", i), f"two checks are named {check.resource}", 'Add name = "..." to one of them.'
+            )
         names.add(check.resource)
 
 
@@ -429,7 +447,7 @@ _EXAMPLES = {
 }
 
 
-def _rule_mistakes(file: ModuleFile) -> Iterator[Mistake]:
+def _rule_errors(file: ModuleFile) -> Iterator[ValidationError]:
     from farmd.config.module.failover_rules import RuleError, parse_rules
 
     try:
@@ -437,4 +455,4 @@ def _rule_mistakes(file: ModuleFile) -> Iterator[Mistake]:
     except RuleError as error:
         line = file.failover.count("\n", 0, error.offset) + 1
         where = f" in line {line} of the rules" if "\n" in file.failover else ""
-        yield Mistake(("failover",), f"{error.cause}{where}", f"{error.next_step}.")
+        yield ValidationError(("failover",), f"{error.cause}{where}", f"{error.next_step}.")

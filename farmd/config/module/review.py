@@ -15,7 +15,7 @@ from farmd.base.phrases import listed, suggestion
 from farmd.config.module.check_targets import target_fault
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
 from farmd.config.module.folder import MOST_BYTES, Merge, circles, load_any
-from farmd.config.module.ocf import agent_mistakes
+from farmd.config.module.ocf import agent_errors
 from farmd.config.module.pair import check_directories
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.scripts import called_scripts, script_findings, windows_script
@@ -35,7 +35,7 @@ _PHASES = ("pre", "prim", "both", "second", "sec")
 def review(folder: Path, warn: Warn) -> ModuleConfig:
     """The module in `folder`, if it can run in a farm that fits it. Raises ConfigError, or BadRequest for a rule."""
     try:
-        if script := windows_script(folder):  # Its other mistakes would only distract.
+        if script := windows_script(folder):  # Its other errors would only distract.
             raise _refusal([found.FOR_WINDOWS(file=f"bin/{script}")], folder)
         module = load_any(folder)
         findings = [*_about_values(module), *_about_checks(module), *_about_package(folder), *script_findings(module)]
@@ -47,8 +47,8 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
             warn(one)
     if refusals := [one for one in findings if one.kind.severity is Severity.REFUSAL]:
         raise _refusal(refusals, folder)
-    if mistakes := list(agent_mistakes(module, warn)):
-        raise config_error(mistakes, read_text(module.file), module.file)
+    if validation_errors := list(agent_errors(module, warn)):
+        raise config_error(validation_errors, read_text(module.file), module.file)
     if problems := (*circles([module]), *_traffic_problems(module)):
         raise ConfigError(problems)
     check_rules(module)
@@ -137,10 +137,10 @@ def _about_package(folder: Path) -> Iterator[Finding]:
 def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:
     """What every farm would refuse of its VIPs and rules."""
     from farmd.config.farm.schema import FarmFile, FarmTable
-    from farmd.config.farm.validation import traffic_mistakes
+    from farmd.config.farm.validation import traffic_errors
 
     merge = Merge(FarmFile.model_construct(farm=FarmTable(name="any"), member=[]), [module])
-    return merge.problems(traffic_mistakes(merge.file))
+    return merge.problems(traffic_errors(merge.file))
 
 
 def _refusal(findings: Sequence[Finding], folder: Path) -> ConfigError:

@@ -85,7 +85,7 @@ def _image(value: object) -> int:
 
 
 def _address_text(value: object) -> str:
-    """Whether it is an address at all is said with the other mistakes of a check."""
+    """Whether it is an address at all is said with the other errors of a check."""
     if not isinstance(value, str):
         raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
     if re.search(r"[/\s\[]", value) and (means := spellings.address(value)):

@@ -141,7 +141,7 @@ def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> It
 def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
     """Write `without_replaced_rules`, and yield whether there were any. They come back if farmd refuses the block."""
     old = new = ""
-    with suppress(ConfigError):  # The module may be removed because its files have a mistake.
+    with suppress(ConfigError):  # The module may be removed because its files have an error.
         text = read_text(farm_toml)
         old, new = text, without_replaced_rules(text, reader.load(farm_toml).modules, name)
 
@@ -210,7 +210,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
 
 @contextmanager
 def named_as(source: Path, staged: Path) -> Iterator[None]:
-    """Mistakes in the copy `staged` are reported for `source`, which people know."""
+    """Errors in the copy `staged` are reported for `source`, which people know."""
 
     def known(file: Path) -> str:
         return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
@@ -246,7 +246,7 @@ def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
     """Whether a module that was put aside here has mirrored one of `directories`, or a part of one."""
     mirrored: list[Path] = []
     for version in (farm_toml.absolute().parent / MODULES / _OLD).glob("*/[0-9]*"):
-        with suppress(FarmError):  # A version with a mistake was never in force.
+        with suppress(FarmError):  # A version with an error was never in force.
             if pair := load_any(version).pair:
                 mirrored += map(Path, pair.directories)
     return any(old.is_relative_to(new) or old in Path(new).parents for old in mirrored for new in directories)

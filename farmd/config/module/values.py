@@ -32,7 +32,7 @@ class ModuleMode(StrEnum):
     LIGHT = "light"
     """On one node at a time; another one takes it over."""
     MIRROR = "mirror"
-    """On one of two nodes; the other has a copy of its directories and takes over by itself."""
+    """On one of two nodes; the other has a replica of its directories and takes over by itself."""
 
 
 class BootPolicy(StrEnum):
@@ -273,15 +273,16 @@ class PairConfig:
     exclude: tuple[str, ...] = ()
     """What stays on its node (`farmd.config.mirror.exclusions`)."""
     port: int = MIRROR_PORT
-    """TCP port on which the two nodes reach each other's copy."""
+    """TCP port on which the two nodes reach each other's replica."""
     by_itself: bool = True
     """The secondary takes over without a person."""
     default_primary: str = ""
-    """The node that gets the module back when both copies are in sync; empty: it stays where it is."""
+    """The node that gets the module back when both replicas are in sync; empty: it stays where it is."""
     works_in: str = ""
     """Where the first service works, if it works with its data. Elsewhere it has other data, and must not serve."""
     trial_at: str = ""
-    """`03:30`: the time of day at which the secondary starts the application on a clone of its copy; empty: never."""
+    """`03:30`: the time of day at which the secondary starts the application on a clone of its replica; empty:
+    never."""
     image_bytes: int = 0
     """The first directory is in image mode, in an image of this size; 0: all are in file mode."""
     standby_timeout_s: float = 0.0

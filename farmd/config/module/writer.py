@@ -38,7 +38,7 @@ from farmd.config.toml_text import inline
 from farmd.model.rules import Affinity, Protocol, ports_text
 
 FIRST = """\
-# `farmctl module check {name}/` names every mistake, `farmctl module add {name}/` puts it in force.
+# `farmctl module check {name}/` names every error, `farmctl module add {name}/` puts it in force.
 
 services = ["{name}"]                     # systemd units: started in this order, stopped in reverse, watched
 

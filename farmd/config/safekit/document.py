@@ -34,7 +34,7 @@ _NODES, PORT_MACRO = "NODES", "MIRROR_PORT"
 """Macros for what no package says of a mirror: its two nodes in a larger farm, and their port."""
 
 
-class XmlMistake(Exception):
+class XmlError(Exception):
     """Something wrong in the file, with its place: line and column from 1."""
 
     def __init__(self, line: int, column: int, cause: str, next_step: str) -> None:
@@ -60,9 +60,9 @@ class SafeElement:
     empty: dict[str, str] = field(default_factory=dict)
     """Attributes that are empty because of a macro -> the macro."""
 
-    def mistake(self, cause: str, next_step: str) -> XmlMistake:
-        """Return a mistake at this element's place."""
-        return XmlMistake(self.line, self.column, cause, next_step)
+    def validation_error(self, cause: str, next_step: str) -> XmlError:
+        """Return an error at this element's place."""
+        return XmlError(self.line, self.column, cause, next_step)
 
     def every(self, name: str) -> list[SafeElement]:
         """Its children of that name."""
@@ -80,17 +80,15 @@ class SafeElement:
 
 
 def parse_xml(text: str) -> SafeElement:
-    """The root element. Raises XmlMistake."""
+    """The root element. Raises XmlError."""
     if len(text) > MAX_BYTES:
-        raise XmlMistake(
-            1, 1, f"the file has more than {MAX_BYTES // 1024} KiB", "Check that this is a userconfig.xml."
-        )
+        raise XmlError(1, 1, f"the file has more than {MAX_BYTES // 1024} KiB", "Check that this is a userconfig.xml.")
     reader = _TreeReader()
     try:
         reader.parser.Parse(text.encode(), True)
     except expat.ExpatError as error:
         cause = f"this is not XML: {expat.errors.messages.get(error.code, str(error))}"
-        raise XmlMistake(error.lineno, error.offset + 1, cause, "Correct it.") from None
+        raise XmlError(error.lineno, error.offset + 1, cause, "Correct it.") from None
     assert reader.root is not None
     return reader.root
 
@@ -109,20 +107,22 @@ class _TreeReader:
         parser.EndElementHandler = self._end
         parser.CharacterDataHandler = self._characters
 
-    def _mistake(self, cause: str, next_step: str) -> XmlMistake:
-        return XmlMistake(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
+    def _validation_error(self, cause: str, next_step: str) -> XmlError:
+        return XmlError(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
 
     def _doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
         if subset or system or public:
-            raise self._mistake("the document type has definitions of its own", "Write <!DOCTYPE safe>, or nothing.")
+            raise self._validation_error(
+                "the document type has definitions of its own", "Write <!DOCTYPE safe>, or nothing."
+            )
 
     def _entity(self, *_: object) -> None:
-        raise self._mistake("entities are not allowed", "Write the text itself, or a <macro>.")
+        raise self._validation_error("entities are not allowed", "Write the text itself, or a <macro>.")
 
     def _start(self, name: str, attributes: dict[str, str]) -> None:
         self._count += 1
         if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
-            raise self._mistake(
+            raise self._validation_error(
                 "there are too many elements, or they are nested too deeply", "Check that this is a userconfig.xml."
             )
         parser = self.parser
@@ -146,7 +146,7 @@ class _TreeReader:
 def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
     """Replace `%NAME%` everywhere in the tree; the macros and their values.
 
-    What is `given` counts before what the file says, and that before the environment. Raises XmlMistake for one that
+    What is `given` counts before what the file says, and that before the environment. Raises XmlError for one that
     nobody has defined.
     """
     lacking = _lacking(root)
@@ -155,7 +155,7 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
     given = {name: value for name, value in given.items() if value or name not in lacking}
     if unknown := [name for name in given if name not in macros]:
         known = ", ".join({**macros, **lacking}) or "none"
-        raise root.mistake(f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
+        raise root.validation_error(f'there is no macro "{unknown[0]}"', f"The file's macros are {known}.")
     if _SERVICES in given:
         # Packages name the process as it is called where they were made, such as mysqld. Here it may be mariadbd.
         for element in root.walk():
@@ -242,24 +242,24 @@ class _MacroFiller:
         self._left = MAX_BYTES
 
     def fill(self, text: str, where: SafeElement) -> str:
-        """`text` with the values of its macros. Raises XmlMistake."""
+        """`text` with the values of its macros. Raises XmlError."""
 
         def value(match: re.Match[str]) -> str:
             name = match[1]
             if name not in self._known:
                 cause, step = f'there is no macro "{name}"', f'Add <macro name="{name}" value="..."/>.'
-                raise where.mistake(cause, step)
+                raise where.validation_error(cause, step)
             self._left -= len(self._known[name])
             if self._left < 0:
                 cause = f"the values of macros have more than {MAX_BYTES // 1024} KiB"
-                raise where.mistake(cause, "Give them shorter ones.")
+                raise where.validation_error(cause, "Give them shorter ones.")
             return self._known[name]
 
         for _ in range(_MAX_MACROS):
             if not _MACRO.search(text):
                 return text
             text = _MACRO.sub(value, text)
-        raise where.mistake("its macros name each other in a circle", "Give one of them a value.")
+        raise where.validation_error("its macros name each other in a circle", "Give one of them a value.")
 
 
 def render_xml(element: SafeElement, depth: int = 0) -> str:

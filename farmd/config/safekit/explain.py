@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.config.safekit.document import SafeElement, XmlMistake, own_macros, parse_xml
+from farmd.config.safekit.document import SafeElement, XmlError, own_macros, parse_xml
 from farmd.config.safekit.package import read_userconfig
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
 
@@ -30,7 +30,7 @@ def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
     """
     try:
         tree = parse_xml(read_userconfig(package))
-    except XmlMistake:
+    except XmlError:
         return [], {}
     return list(explain_tree(tree)), own_macros(tree)
 

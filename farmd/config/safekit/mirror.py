@@ -16,7 +16,7 @@ _NOBODY = ("alone", "lastprim")
 """Values for the default primary that name no node."""
 
 Wrong = Callable[[SafeElement, str, str], None]
-"""Notes a mistake: where, cause, next step."""
+"""Notes an error: where, cause, next step."""
 
 
 def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:

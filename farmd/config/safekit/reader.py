@@ -27,7 +27,7 @@ from farmd.config.module.values import (
     ModuleRule,
     Safeguards,
 )
-from farmd.config.safekit.document import SafeElement, XmlMistake, fill_macros, parse_xml
+from farmd.config.safekit.document import SafeElement, XmlError, fill_macros, parse_xml
 from farmd.config.safekit.mirror import pair_of
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
 from farmd.config.text_file import naming_characters
@@ -66,7 +66,7 @@ class SafeModule:
 
 def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, str]) -> SafeModule:
     """The module that `text` describes. `folder` is the module's and gives it its name. Raises ConfigError."""
-    problems: list[XmlMistake] = []
+    problems: list[XmlError] = []
     try:
         tree = parse_xml(text)
         problems += _vocabulary(tree)
@@ -75,17 +75,17 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
             config = _UserconfigReader(tree, folder, problems).module()
             if not problems:
                 return SafeModule(config, tree, values)
-    except XmlMistake as error:
+    except XmlError as error:
         problems.append(error)
     placed = (Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems[:MAX_PROBLEMS])
     raise ConfigError(tuple(naming_characters(one, text) for one in placed))
 
 
-def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
+def _vocabulary(tree: SafeElement) -> list[XmlError]:
     """Elements and attributes that SafeKit does not know, or that farmd cannot do."""
     found = []
     if tree.name != "safe":
-        return [tree.mistake(f"the file begins with <{tree.name}>", "It should be <safe>.")]
+        return [tree.validation_error(f"the file begins with <{tree.name}>", "It should be <safe>.")]
     for element in tree.walk():
         tag = TAGS[element.name]
         for child in element.children:
@@ -93,7 +93,7 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
                 found.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
                 return found  # What is below it has no meaning.
         if tag.effect is WordEffect.NOT_HERE:
-            found.append(element.mistake(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
+            found.append(element.validation_error(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
             continue
         for name, value in element.attributes.items():
             word = tag.attributes.get(name)
@@ -101,30 +101,32 @@ def _vocabulary(tree: SafeElement) -> list[XmlMistake]:
                 cause = f'<{element.name}> has no attribute "{name[:60]}"'
                 found.append(_unknown(element, name, tuple(tag.attributes), cause))
             elif word.effect is WordEffect.NOT_HERE and value.lower() not in word.harmless:
-                found.append(element.mistake(f'{name}="{value}" does not work here: {word.says}', "Remove it."))
+                found.append(
+                    element.validation_error(f'{name}="{value}" does not work here: {word.says}', "Remove it.")
+                )
     return found
 
 
-def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlMistake:
+def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlError:
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
     older = " Remove it if it is of an older version of SafeKit." * bool(known)
-    return element.mistake(cause, suggestion(word, known, otherwise) + older)
+    return element.validation_error(cause, suggestion(word, known, otherwise) + older)
 
 
 _T = TypeVar("_T")
 
 
 class _UserconfigReader:
-    """From a tree whose words are all right to a module. Mistakes are collected, so that one run shows all."""
+    """From a tree whose words are all right to a module. Errors are collected, so that one run shows all."""
 
-    def __init__(self, tree: SafeElement, folder: Path, mistakes: list[XmlMistake]) -> None:
+    def __init__(self, tree: SafeElement, folder: Path, validation_errors: list[XmlError]) -> None:
         self._folder = folder
-        self._mistakes = mistakes
+        self._validation_errors = validation_errors
         self._empty: set[str] = set()
         """Macros without a value that needs one."""
         services = tree.every("service")
         if len(services) != 1:
-            raise tree.mistake(f"there are {len(services)} <service> elements", "Write exactly one.")
+            raise tree.validation_error(f"there are {len(services)} <service> elements", "Write exactly one.")
         self._service = services[0]
         self._mode = self._choice(self._service, "mode", {one.value: one for one in ModuleMode}, "")
 
@@ -309,12 +311,12 @@ class _UserconfigReader:
         except RuleError as error:
             line = element.text_line + element.text.count("\n", 0, error.offset)
             column = error.offset - element.text.rfind("\n", 0, error.offset)
-            self._mistakes.append(XmlMistake(line, column, error.cause, f"{error.next_step}."))
+            self._validation_errors.append(XmlError(line, column, error.cause, f"{error.next_step}."))
 
     # -- values -----------------------------------------------------------------------------------------------------
 
     def _wrong(self, element: SafeElement, cause: str, next_step: str) -> None:
-        self._mistakes.append(element.mistake(cause, next_step))
+        self._validation_errors.append(element.validation_error(cause, next_step))
 
     def _is_empty(self, element: SafeElement, name: str) -> bool:
         """Whether a value is missing because a macro is empty. That is said once, whatever it is used for."""

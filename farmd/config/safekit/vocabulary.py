@@ -95,7 +95,7 @@ TAGS: dict[str, SafeTag] = {
             "boot": _done("whether it starts with the server"),
             "boot_delay": _done("how long it waits then"),
             "failover": _done("off: only a person makes a new primary"),
-            "defaultprim": _done("the node that gets the module back when both copies are in sync"),
+            "defaultprim": _done("the node that gets the module back when both replicas are in sync"),
             "maxloop": _done("restarts because of failures before the module stops"),
             "loop_interval": _done("the time in which they are counted"),
             "automatic_reboot": _not(
@@ -277,4 +277,4 @@ TAGS: dict[str, SafeTag] = {
         },
     ),
 }
-"""By element. An element that is not here is a mistake."""
+"""By element. An element that is not here is an error."""

@@ -99,7 +99,7 @@ async function goOn() {
   }
 }
 
-function judge() {
+function checkFreshness() {
   // A tab that hears nothing must not stay green, also in the background, where it asks only now and then.
   if (Date.now() - heard > (document.hidden ? SILENT_MS + HIDDEN_MS : STALE_MS + HIDDEN_MS)) {
     showTab({ title: live.dataset.staleWord.replace("{at}", clock(heard)), icon: "bad" });
@@ -120,14 +120,14 @@ function judge() {
 
 if (document.querySelector("[data-live]")) {
   listen();
-  setInterval(judge, 500);
+  setInterval(checkFreshness, 500);
   document.addEventListener("visibilitychange", () => {
     shown = Date.now();
     listen();
   });
 }
 
-// The editor's line numbers follow its text. The lines that the page names as mistakes are marked.
+// The editor's line numbers follow its text. The lines that the page names as errors are marked.
 const file = document.querySelector(".editor textarea");
 function number() {
   if (!file) return;
@@ -154,8 +154,8 @@ function select(line, scroll) {
 }
 
 file?.addEventListener("input", number);
-const firstMistake = document.querySelector("[data-line]");
-if (firstMistake) select(Number(firstMistake.dataset.line), false);
+const firstError = document.querySelector("[data-line]");
+if (firstError) select(Number(firstError.dataset.line), false);
 
 // What somebody types is checked when he pauses, as by the form's first button; or the page shows what it would do.
 const edited = document.querySelector("form.edit, form.asks");

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from farmd.console.seen import Seen, share
 from farmd.console.texts import count, moment, say
-from farmd.console.views.copies import CopyPair, mirrors, pair
+from farmd.console.views.replicas import ReplicaPair, mirrors, pair
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
 from farmd.model.nodes import SILENT, MemberState
@@ -106,17 +106,17 @@ def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
 
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
-    copies = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
-    if copies is not None and member["name"] not in (*copies.servers, *copies.reports):
+    replicas = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
+    if replicas is not None and member["name"] not in (*replicas.servers, *replicas.reports):
         return Slab("")
     if member["state"] in SILENT:
         if service.kind is ServiceKind.MODULE and _is_light(seen, service.name):
             return Slab("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
         return Slab("gone", say("state.silent"), since)
-    if service.kind is ServiceKind.MIRROR and copies is not None:
+    if service.kind is ServiceKind.MIRROR and replicas is not None:
         found = dict(mirrors(seen, service.name)).get(member["name"])
-        return Slab("") if found is None else _of_mirror(found, copies)
+        return Slab("") if found is None else _of_mirror(found, replicas)
     if service.kind is ServiceKind.MODULE:
         module = seen.module(service.name, member["name"])
         if module is None:
@@ -124,9 +124,9 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
             return Slab("") if seen.of(member["name"]) is not None else _of_share(member, service.name)
         if module["wanted"] and not seen.has_lease(member["name"]):
             return Slab("waits", say("state.no_clients"), say("state.no_majority"))
-        if copies is not None and copies.is_new:
+        if replicas is not None and replicas.is_new:
             return Slab("waits", say("state.waits"), say("data.no_data_yet"))
-        if (own := _of_module(module, copies)) is not None:
+        if (own := _of_module(module, replicas)) is not None:
             return own
         if share(member, service.name) is None:  # It has no address for clients.
             return Slab("serves", say("state.runs"))
@@ -155,7 +155,7 @@ def _of_share(member: MemberData, group: str) -> Slab:
     return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "))
 
 
-def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
+def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
     """What its own state says; None if it is healthy and shares clients with others."""
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
@@ -167,28 +167,28 @@ def _of_module(module: ModuleData, copies: CopyPair | None) -> Slab | None:
     if readiness == "NotReady":
         bad = next((check["text"] for check in module["checks"] if check["state"] != "up"), "")
         return Slab("waits", say("state.no_clients"), bad)
-    if state == "SECOND":  # The standby of a light module has no copy.
-        return Slab("ready", say("state.ready"), "" if copies is None else copies.second_has)
+    if state == "SECOND":  # The standby of a light module has no replica.
+        return Slab("ready", say("state.ready"), "" if replicas is None else replicas.second_has)
     if state == "PRIM":
         return Slab("serves", say("state.serves"), say("state.primary"))
     if state == "ALONE" and module["mode"] == "mirror":
-        return Slab("serves", say("state.alone"), say("state.only_copy"))
+        return Slab("serves", say("state.alone"), say("state.only_replica"))
     return Slab("serves", say("state.runs")) if state == "ALONE" else None
 
 
-def _of_mirror(mirror: MirrorData, copies: CopyPair) -> Slab:
+def _of_mirror(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
     role, in_sync = mirror["role"], mirror["in_sync"]
     if role == "primary":
         if not mirror["serving"]:
             return Slab("waits", say("state.waits"), mirror["why"])
         if in_sync:
             return Slab("serves", say("state.serves"), say("state.primary"))
-        return Slab("serves", say("state.alone"), say("state.only_copy"))
+        return Slab("serves", say("state.alone"), say("state.only_replica"))
     if role == "stopped":
         why = mirror["why"] if mirror["wanted"] else ""
         return Slab("", say("state.stopped"), why)
     if in_sync:
-        return Slab("ready", say("state.ready"), copies.second_has)
+        return Slab("ready", say("state.ready"), replicas.second_has)
     return Slab("waits", say("state.waits"), mirror["why"])
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Comparing the two copies of a mirror: how far it is, and what differs. Pure."""
+"""Comparing the two replicas of a mirror: how far it is, and what differs. Pure."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.console.texts import count, say
-from farmd.console.views.copies import CopyPair, progress
+from farmd.console.views.replicas import ReplicaPair, progress
 
 _SHOWN = 20
 
 
 @dataclass(frozen=True, slots=True)
-class CopyComparison:
+class ReplicaComparison:
     """The one that goes on, or else the last one."""
 
     tone: str
@@ -28,29 +28,29 @@ class CopyComparison:
     can_repair: bool = False
 
 
-def comparison(copies: CopyPair) -> CopyComparison | None:
+def comparison(replicas: ReplicaPair) -> ReplicaComparison | None:
     """What the primary says of it; None if nobody has asked for one since the mirror began to run."""
-    report: Mapping[str, Any] = copies.reports.get(copies.primary, {})
+    report: Mapping[str, Any] = replicas.reports.get(replicas.primary, {})
     job = report.get("job")
     if not job or job["what"] != "verify":
         return None
     if job["state"] == "running":
         work = report.get("resync") or {}
         detail = progress(work) if work.get("share") else ""
-        return CopyComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
+        return ReplicaComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
     result = job["result"]
     if job["state"] == "failed":
-        return CopyComparison("bad", say("compare.failed"), f"{result.get('error', '')}.")
+        return ReplicaComparison("bad", say("compare.failed"), f"{result.get('error', '')}.")
     names = tuple(
-        (one["path"], say(f"compare.{one['kind']}", node=copies.primary, other=copies.second))
+        (one["path"], say(f"compare.{one['kind']}", node=replicas.primary, other=replicas.second))
         for one in result["findings"]
     )
     seen = say("compare.seen", n=f"{result['counters']['files_seen']:,}")
     if result["equal"]:
-        return CopyComparison("good", say("compare.equal"), seen)
+        return ReplicaComparison("good", say("compare.equal"), seen)
     differing = count("name", result["differences"])
     if result["repaired"] and result["differences"]:
-        return CopyComparison("good", say("compare.repaired", names=differing), seen, names=names[:_SHOWN])
+        return ReplicaComparison("good", say("compare.repaired", names=differing), seen, names=names[:_SHOWN])
     if not result["differences"]:
-        return CopyComparison("warn", say("compare.partly"), seen, names=names[:_SHOWN])
-    return CopyComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_repair=True)
+        return ReplicaComparison("warn", say("compare.partly"), seen, names=names[:_SHOWN])
+    return ReplicaComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_repair=True)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mistakes in a file that somebody edits, with their lines. Pure."""
+"""The errors in a file that somebody edits, with their lines. Pure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ _PLACE = re.compile(r"(.*):(\d+):(\d+)")
 
 
 @dataclass(frozen=True, slots=True)
-class EditorMistake:
-    """`line` and `column` count from 1; they are 0 if the mistake has no place in the edited text."""
+class EditorError:
+    """`line` and `column` count from 1; they are 0 if the error has no place in the edited text."""
 
     subject: str
     cause: str
@@ -25,7 +25,7 @@ class EditorMistake:
     """What stands in that line."""
 
 
-def mistakes(error: FarmError, text: str, module: str = "") -> list[EditorMistake]:
+def validation_errors(error: FarmError, text: str, module: str = "") -> list[EditorError]:
     """What `error` says of `text`, which is farm.toml or the module.toml of `module`."""
     problems = [(error.subject, error.cause, error.next_step)]
     if isinstance(error, ConfigError):
@@ -34,9 +34,9 @@ def mistakes(error: FarmError, text: str, module: str = "") -> list[EditorMistak
     for subject, cause, next_step in problems:
         place = _PLACE.fullmatch(subject)
         if place and _is_edited(PurePath(place[1]), module) and 0 < (line := int(place[2])) <= len(lines):
-            found.append(EditorMistake(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))
+            found.append(EditorError(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))
         else:
-            found.append(EditorMistake(subject, cause, next_step))
+            found.append(EditorError(subject, cause, next_step))
     return found
 
 

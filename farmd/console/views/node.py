@@ -8,7 +8,6 @@ from typing import Any
 from farmd.console.seen import Seen
 from farmd.console.texts import count, moment, say, some
 from farmd.console.views.board import Statement, services, slabs, state_of
-from farmd.console.views.copies import pairs
 from farmd.console.views.overview import (
     after_a_loss,
     at_risk,
@@ -19,6 +18,7 @@ from farmd.console.views.overview import (
     to_repair,
     without_quorum,
 )
+from farmd.console.views.replicas import pairs
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role

@@ -11,7 +11,7 @@ from farmd.base.phrases import with_node_name
 from farmd.console.seen import LOST, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
-from farmd.console.views.copies import CopyPair, pairs
+from farmd.console.views.replicas import ReplicaPair, pairs
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import SILENT, MemberState, Role
@@ -100,59 +100,61 @@ def without_quorum(seen: Seen) -> Statement:
 
 
 def _is_data_safe(seen: Seen) -> Statement:
-    copies = [one for one in pairs(seen) if not one.is_new]
-    if doubts := [found for one in copies if (found := doubt(seen, one) or _missing(one)) is not None]:
+    replicas = [one for one in pairs(seen) if not one.is_new]
+    if doubts := [found for one in replicas if (found := doubt(seen, one) or _missing(one)) is not None]:
         return min(doubts, key=lambda one: one.tone != "bad")
-    if not copies:
+    if not replicas:
         return _may_one_fail(seen)
     if unknown := _unknown_data(seen):
         return unknown
-    if lags := next((one for one in copies if one.ack == "async"), None):
+    if lags := next((one for one in replicas if one.ack == "async"), None):
         return lagging(lags)
-    detail = "overview.safe_detail" if all(one.ack == "strict" for one in copies) else "overview.durable_detail"
-    return Statement("copies2", "good", say("overview.safe"), say(detail, names=", ".join(one.name for one in copies)))
+    detail = "overview.safe_detail" if all(one.ack == "strict" for one in replicas) else "overview.durable_detail"
+    return Statement(
+        "copies2", "good", say("overview.safe"), say(detail, names=", ".join(one.name for one in replicas))
+    )
 
 
-def doubt(seen: Seen, copies: CopyPair) -> Statement | None:
-    """What speaks against the data of a mirror, besides that a second copy is missing; None if nothing does."""
-    name = copies.name
-    if not copies.reports:
-        detail = say("data.no_answer_detail", nodes=some(copies.servers))
+def doubt(seen: Seen, replicas: ReplicaPair) -> Statement | None:
+    """What speaks against the data of a mirror, besides that a second replica is missing; None if nothing does."""
+    name = replicas.name
+    if not replicas.reports:
+        detail = say("data.no_answer_detail", nodes=some(replicas.servers))
         return Statement("down", "bad", say("data.no_answer", name=name), detail)
-    if newest := copies.newest_away:
+    if newest := replicas.newest_away:
         detail = say("overview.newest_away_detail", name=name, node=newest)
         return Statement("copies1", "bad", say("overview.newest_away", node=newest), detail)
-    if not (copies.holder or copies.in_sync):
-        if copies.silent:
-            detail = say("data.maybe_away_detail", name=name, node=copies.speaker)
-            return Statement("copies1", "bad", say("data.maybe_away", node=copies.silent), detail)
-        if all(copy.get("newer") == "neither" for copy in copies.reports.values()) and not copies.primary:
+    if not (replicas.holder or replicas.in_sync):
+        if replicas.silent:
+            detail = say("data.maybe_away_detail", name=name, node=replicas.speaker)
+            return Statement("copies1", "bad", say("data.maybe_away", node=replicas.silent), detail)
+        if all(replica.get("newer") == "neither" for replica in replicas.reports.values()) and not replicas.primary:
             return Statement("copies2", "warn", say("data.unused", name=name), say("data.unused_detail"))
-        return Statement("copies1", "warn", say("data.unknown", name=name), ended(seen.sentence(copies.why)))
-    if not copies.in_sync:
+        return Statement("copies1", "warn", say("data.unknown", name=name), ended(seen.sentence(replicas.why)))
+    if not replicas.in_sync:
         return None
-    if copies.differences:
-        detail = say("data.differ_detail", names=count("name", copies.differences), node=copies.primary)
+    if replicas.differences:
+        detail = say("data.differ_detail", names=count("name", replicas.differences), node=replicas.primary)
         return Statement("copies1", "warn", say("data.differ", name=name), detail)
-    for node, copy in copies.reports.items():
-        if copy.get("has_disk_trouble"):
-            detail = seen.sentence(with_node_name(node, copy["trouble"]))
+    for node, replica in replicas.reports.items():
+        if replica.get("has_disk_trouble"):
+            detail = seen.sentence(with_node_name(node, replica["trouble"]))
             return Statement("copies1", "warn", say("data.disk_fails", name=name), ended(detail))
     return None
 
 
-def lagging(copies: CopyPair) -> Statement:
-    """The copies are in sync, but writes do not wait for the second one."""
-    detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
-    return Statement("copies2", "", say("data.lags", name=copies.name), detail)
+def lagging(replicas: ReplicaPair) -> Statement:
+    """The replicas are in sync, but writes do not wait for the second one."""
+    detail = say("module.data_safe_detail", node=replicas.second, has=replicas.second_has)
+    return Statement("copies2", "", say("data.lags", name=replicas.name), detail)
 
 
-def _missing(copies: CopyPair) -> Statement | None:
-    if copies.in_sync:
+def _missing(replicas: ReplicaPair) -> Statement | None:
+    if replicas.in_sync:
         return None
-    why = f": {copies.why}" if copies.why else ""
-    detail = say("overview.copy_missing_detail", name=copies.name, node=copies.holder, why=why)
-    return Statement("copies1", "warn", say("overview.copy_missing"), detail)
+    why = f": {replicas.why}" if replicas.why else ""
+    detail = say("overview.replica_missing_detail", name=replicas.name, node=replicas.holder, why=why)
+    return Statement("copies1", "warn", say("overview.replica_missing"), detail)
 
 
 def _unknown_data(seen: Seen) -> Statement | None:
@@ -220,7 +222,7 @@ def _what_next(seen: Seen) -> Statement:
 
 
 def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
-    """The problems that need somebody: not that a server is lost, or that a copy catches up, which answers say."""
+    """The problems that need somebody: not that a server is lost, or that a replica catches up, which answers say."""
     busy = {one.name for one in pairs(seen) if one.catches_up}
     return [
         (node, one)
@@ -300,7 +302,7 @@ def idle_vips(seen: Seen) -> list[str]:
     return [vip for vip in seen.status["vips"] if vip not in named]
 
 
-def may_choose_third_vote(seen: Seen) -> bool:
+def may_choose_tiebreaker(seen: Seen) -> bool:
     """Whether two servers can have a store that decides between them."""
     return sum(member["voter"] for member in seen.status["members"]) == 2
 

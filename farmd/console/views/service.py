@@ -11,8 +11,8 @@ from farmd.console.texts import ended, moment, say, some
 from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
-from farmd.console.views.copies import CopyPair, mirrors, pair, progress
 from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
+from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
@@ -25,7 +25,7 @@ _TAKEOVERS = 5
 
 def answers(seen: Seen, service: Service) -> list[Statement]:
     """Who serves it, is its data safe, what to do next."""
-    if (copies := pair(seen, service.name)) is not None and copies.is_new:
+    if (replicas := pair(seen, service.name)) is not None and replicas.is_new:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = slabs(seen, service)
@@ -53,31 +53,33 @@ def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statemen
 
 
 def _data(seen: Seen, service: Service) -> Statement:
-    if (copies := pair(seen, service.name)) is None:
+    if (replicas := pair(seen, service.name)) is None:
         return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
-    if (found := doubt(seen, copies)) is not None:
+    if (found := doubt(seen, replicas)) is not None:
         return found
-    if copies.in_sync:
-        if copies.ack == "async":
-            return lagging(copies)
+    if replicas.in_sync:
+        if replicas.ack == "async":
+            return lagging(replicas)
         # A problem may say that it has data outside of the mirror.
         has_problem = any(one.get("module") == service.name for _, one in seen.problems())
-        detail = say("module.data_safe_detail", node=copies.second, has=copies.second_has)
+        detail = say("module.data_safe_detail", node=replicas.second, has=replicas.second_has)
         return Statement("copies2", "good", say("module.data_mirrored" if has_problem else "module.data_safe"), detail)
-    if copies.resync is not None and copies.primary:
-        return Statement("copies1", "warn", say("data.catches_up", node=copies.second), f"{progress(copies.resync)}.")
-    detail = say("module.data_alone_detail", node=copies.holder, module=service.title)
-    if copies.why:
-        detail += f" {seen.sentence(copies.why)}."
+    if replicas.resync is not None and replicas.primary:
+        return Statement(
+            "copies1", "warn", say("data.catches_up", node=replicas.second), f"{progress(replicas.resync)}."
+        )
+    detail = say("module.data_alone_detail", node=replicas.holder, module=service.title)
+    if replicas.why:
+        detail += f" {seen.sentence(replicas.why)}."
     return Statement("copies1", "warn", say("module.data_alone"), detail)
 
 
 def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
-    if (copies := pair(seen, service.name)) is not None and copies.silent:
-        detail = say("module.starts_by_itself" if copies.newest_away else "nodepage.switch_on_detail")
-        if service.kind is ServiceKind.MIRROR and not copies.primary:
+    if (replicas := pair(seen, service.name)) is not None and replicas.silent:
+        detail = say("module.starts_by_itself" if replicas.newest_away else "nodepage.switch_on_detail")
+        if service.kind is ServiceKind.MIRROR and not replicas.primary:
             detail = say("module.by_hand")
-        return Statement("next", "", say("nodepage.switch_on", node=copies.silent), detail)
+        return Statement("next", "", say("nodepage.switch_on", node=replicas.silent), detail)
     for node, problem in urgent(seen):
         if problem.get("module") == service.name:
             return to_repair(seen, node, problem, service.href)
@@ -91,13 +93,13 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
     for node, problem in seen.problems():
         if problem["text"] == health.why:
             return to_repair(seen, node, problem, service.href)
-    detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, copies)
+    detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, replicas)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
 
 
-def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
+def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
     """What happens next without anybody's help, while the cluster has a vote to spare."""
-    if copies is not None and copies.catches_up:
+    if replicas is not None and replicas.catches_up:
         return say("data.catches_up_detail")
     if service.kind is ServiceKind.MIRROR:
         return say("module.by_hand")
@@ -107,40 +109,40 @@ def _outlook(seen: Seen, service: Service, copies: CopyPair | None) -> str:
             return say("module.at_risk", node=node, fate=fate_text(health, node))
     if not (serving := health.nodes):
         return ""
-    if copies is not None:
+    if replicas is not None:
         return say("module.rehearse", module=service.name)
     return say("module.moves", node=serving[0]) if len(serving) == 1 else say("module.nothing_detail")
 
 
-def halves(seen: Seen, service: Service, copies: CopyPair) -> dict[str, Any]:
-    """The two copies side by side, the one that serves first, and the link between them."""
+def halves(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any]:
+    """The two replicas side by side, the one that serves first, and the link between them."""
     cells = slabs(seen, service)
-    names = sorted({*copies.reports, *copies.away}, key=lambda name: (name != copies.primary, name))
-    resync, other = copies.resync, next((name for name in names if name != copies.primary), "")
-    if copies.in_sync:
-        state = "data.not_the_same" if copies.differences else "data.in_sync" if copies.ack == "strict" else ""
-        link = {"state": "ok", "top": say(f"data.link_{copies.ack}"), "bottom": state and say(state)}
+    names = sorted({*replicas.reports, *replicas.away}, key=lambda name: (name != replicas.primary, name))
+    resync, other = replicas.resync, next((name for name in names if name != replicas.primary), "")
+    if replicas.in_sync:
+        state = "data.not_the_same" if replicas.differences else "data.in_sync" if replicas.ack == "strict" else ""
+        link = {"state": "ok", "top": say(f"data.link_{replicas.ack}"), "bottom": state and say(state)}
     elif resync is not None:
         link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress(resync)}
     else:
-        is_met = any(copy.get("peer", {}).get("connected") for copy in copies.reports.values())
-        key = "data.no_data_yet" if copies.is_new else "data.not_equal" if is_met else "data.no_contact"
+        is_met = any(replica.get("peer", {}).get("connected") for replica in replicas.reports.values())
+        key = "data.no_data_yet" if replicas.is_new else "data.not_equal" if is_met else "data.no_contact"
         link = {"state": "cut", "top": say(key), "bottom": ""}
     share = round(100 * resync["share"]) if resync else 0
     return {"sides": [{"name": name, "slab": cells[name]} for name in names], "link": link, "share": share}
 
 
-def data_facts(seen: Seen, service: Service, copies: CopyPair) -> list[tuple[str, str]]:
+def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tuple[str, str]]:
     """What those want to know who look after the data."""
-    if not copies.reports:
+    if not replicas.reports:
         return []
-    report = copies.reports[copies.speaker]
+    report = replicas.reports[replicas.speaker]
     paths = [one["path"] for one in report.get("directories", ())] or [report["directory"]]
     found = [(say("data.folder"), ", ".join(paths))]
     if "ack" in report:
         found.append((say("data.returns"), say(f"data.ack_{report['ack']}")))
-    states = [(node, seen.module(service.name, node), copy) for node, copy in copies.reports.items()]
-    said = (f"{node} {copy['role'] if module is None else module['state']}" for node, module, copy in states)
+    states = [(node, seen.module(service.name, node), replica) for node, replica in replicas.reports.items()]
+    said = (f"{node} {replica['role'] if module is None else module['state']}" for node, module, replica in states)
     found.append((say("data.states"), ", ".join(said)))
     return [*found, (say("data.generation"), report["generation"])] if "generation" in report else found
 
@@ -178,15 +180,15 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
             yield say("command.swap"), "swap"
-        elif role is AccessRole.ADMIN and (copies := pair(seen, service.name)) is not None and not copies.primary:
-            what = "first" if copies.is_new else "prim"
+        elif role is AccessRole.ADMIN and (replicas := pair(seen, service.name)) is not None and not replicas.primary:
+            what = "first" if replicas.is_new else "prim"
             yield say(f"command.{what}"), what
     elif (module := seen.module(service.name, node)) is not None:
         if module["wanted"]:
             if module["state"] == "PRIM":
                 yield say("command.swap"), "swap"
             if module["mode"] == "mirror" and module["state"] == "WAIT" and role is AccessRole.ADMIN:
-                what = "first" if (copies := pair(seen, service.name)) is not None and copies.is_new else "prim"
+                what = "first" if (replicas := pair(seen, service.name)) is not None and replicas.is_new else "prim"
                 yield say(f"command.{what}"), what
             yield say("command.restart"), "restart"
             yield say("command.stop"), "stop"
@@ -236,7 +238,7 @@ def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
 
 
 def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
-    """The last drill that each node has led, and how the last start on a clone of each copy went; newest first."""
+    """The last drill that each node has led, and how the last start on a clone of each replica went; newest first."""
     drills = [drill for said in seen.everybody() for drill in said.get("drills", [])]
     found = [(one["at"], one["good"], one["text"]) for one in drills if one["module"] == service.name]
     for member in seen.nodes:

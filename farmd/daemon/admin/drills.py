@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A drill: a module of mode mirror goes to its other node and back, for real, and is timed.
 
-In a standby drill the application only starts on a clone of the secondary's copy, unseen by clients.
+In a standby drill the application only starts on a clone of the secondary's replica, unseen by clients.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class Drills(Controller):
         self._asked = _Drill(module, first, second, only_standby, by)
         self.wake()
         if only_standby:
-            return Operation(accepted=True, text=f"{module} starts on a clone of the copy of {second}")
+            return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {second}")
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
 
     def _refuse_second(self, module: str) -> None:

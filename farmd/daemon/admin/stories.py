@@ -252,7 +252,8 @@ class Stories(Controller):
         return health.updated(story) if health and draft.is_over else story
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
-        """`node` is back, or this node's copy of `mirror` is up to date: compose again the stories that lack that."""
+        """`node` is back, or this node's replica of `mirror` is up to date: compose again the stories that lack
+        that."""
         of_members = (one for one in self._during(0, _now_ms()) if one["type"].startswith("member."))
         moves = moments_of(self._config.me.name, of_members, self._names)
         for story in self._kept():

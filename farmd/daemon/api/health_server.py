@@ -81,8 +81,8 @@ class HealthChecks:
         except FarmError as error:
             return Health(False, f"{error.subject}: {error.cause}")
         if isinstance(asked, tuple):
-            return health.judge(self._config, report, now_ns, asked, served)
-        return health.judge_module(self._config, report, now_ns, asked, self._module(asked.name), served)
+            return health.classify(self._config, report, now_ns, asked, served)
+        return health.classify_module(self._config, report, now_ns, asked, self._module(asked.name), served)
 
     async def _patient_report(self) -> EngineReport:
         patience = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2

@@ -167,7 +167,7 @@ def build(
 
 
 def from_network(app: ASGIApp) -> ASGIApp:
-    """`app` for the network's socket: a caller without a pass is a stranger there."""
+    """`app` for the network's socket: a caller without a pass is unauthenticated there."""
 
     async def apart(scope: Scope, receive: Receive, send: Send) -> None:
         await app({**scope, _NETWORK: True}, receive, send)

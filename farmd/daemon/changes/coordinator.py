@@ -205,7 +205,7 @@ class ChangeCoordinator:
     async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool, mirrors: Sequence[str] = ()) -> None:
         """Grant another server the lock for making `new`; with `ends`, release that lock.
 
-        Raises a FarmError if this server has a newer revision, or finds a mistake in the files.
+        Raises a FarmError if this server has a newer revision, or finds an error in the files.
         `mirrors`: the modules for which `new` gives this server a new mirror.
         """
         if ends:
@@ -215,7 +215,7 @@ class ChangeCoordinator:
         try:
             after = await asyncio.to_thread(self._check, new.files)
             await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
-            if after.third_vote:
+            if after.tiebreaker:
                 old = (await asyncio.to_thread(self.basis)).files
                 await try_store(await asyncio.to_thread(parse_here, old, self.farm_toml), after, old, new.files)
         except FarmError:

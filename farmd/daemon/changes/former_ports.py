@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Remembers the ports of mirror modules, and finds rules that spread a removed module's clients over several nodes.
 
-A removed module leaves two copies of its data, and such a rule lets both take writes. farmd cannot see when the second
-copy is gone. So a module's file stays in the state folder until a person deletes it.
+A removed module leaves two replicas of its data, and such a rule lets both take writes. farmd cannot see when the
+second replica is gone. So a module's file stays in the state folder until a person deletes it.
 """
 
 from __future__ import annotations

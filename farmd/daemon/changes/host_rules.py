@@ -17,7 +17,7 @@ from farmd.cluster.engine.net.transport import is_taken
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.config.mirror import reader
 from farmd.config.module.pair import standby_moves
-from farmd.config.positions import Mistake
+from farmd.config.positions import ValidationError
 from farmd.config.toml_text import config_error, read_text
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.filter.routes import peer_macs
@@ -42,7 +42,7 @@ from farmd.host.frames.gateway import gateway_answers
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import setup, unfiltered
 from farmd.joining import founding, frames, network
-from farmd.mirror.datapath.copy_state import has_generation
+from farmd.mirror.datapath.replica_state import has_generation
 from farmd.modules import memory
 
 _SYSTEMD_S = 2.0
@@ -160,7 +160,8 @@ def mirrored_by_hand(config: FarmConfig) -> Iterator[FarmError]:
 
 
 def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> None:
-    """Refused if this `server` still has a mirror with the name of a `new` one: its old copy would count as newer."""
+    """Refused if this `server` still has a mirror with the name of a `new` one: its old replica would count as
+    newer."""
     for name in new:
         if has_generation(state_dir / "mirrors" / name):
             raise FORMER_MIRROR_EXISTS.error(module=name, server=server)
@@ -234,20 +235,20 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]
 def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     """Raises ConfigError if `edited` gives this server an interface or address that it lacks, or another's name.
 
-    A mistake that `now` has, too, is ignored. A farm.toml that was copied from another server has these mistakes.
+    An error that `now` has, too, is ignored. A farm.toml that was copied from another server has these errors.
     Raises KernelError for an address that this server lacks, or that is unusable in its network.
     Refused if the edit takes the filter off the card with a VIP's network.
     """
     there = [link.name for link in interfaces.every()]
     step = f"There are: {', '.join(sorted(there)) or 'none'}."
     wrong = [
-        Mistake(("node", "interfaces", place), f'this server has no interface "{name}"', step)
+        ValidationError(("node", "interfaces", place), f'this server has no interface "{name}"', step)
         for place, name in enumerate(edited.interfaces)
         if name not in (*there, *now.interfaces)
     ]
     if edited.me.name != now.me.name and addresses.places().keys().isdisjoint(edited.me.addresses):
         cause = f"this server is {now.me.name}, and has no address of {edited.me.name}"
-        wrong.append(Mistake(("node", "name"), cause, f'Write name = "{now.me.name}".'))
+        wrong.append(ValidationError(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
     refuse_wrong_card(edited, now)
@@ -263,5 +264,5 @@ def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
     cause = "its value is not the one that farmd runs with, and a change of it ends this server's connections"
     step = "Write the old value again. To change it, run `farmctl leave` here, edit the file, then restart farmd."
     keys = [key for key in ("attach_mode", "pin_dir", "engine_socket") if getattr(edited, key) != getattr(now, key)]
-    if wrong := [Mistake(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:
+    if wrong := [ValidationError(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:
         raise config_error(wrong, read_text(edited.path), edited.path)

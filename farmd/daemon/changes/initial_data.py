@@ -30,7 +30,7 @@ NO_CONTENT = MirrorContent("", "")
 def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
     """Raise Refused unless the server with the first content is in `agreed`, the servers that agree to this change.
 
-    Otherwise the module would wait until a person promotes a copy.
+    Otherwise the module would wait until a person promotes a replica.
     """
     module, node = content
     pair = next((one.pair for one in after.modules if one.name == module), None)
@@ -43,7 +43,8 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
 def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
     """Raise Refused unless both servers of each new mirror are in `agreed`.
 
-    A server that is away may still have the mirror of a removed module. Its old copy would then count as the newer one.
+    A server that is away may still have the mirror of a removed module. Its old replica would then count as the newer
+    one.
     """
     for module, node in absent_from_new_pairs(before, after, agreed):
         raise REPLICA_NODE_AWAY.error(module=module, node=node)

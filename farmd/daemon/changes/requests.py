@@ -47,7 +47,7 @@ class WantedFiles(_WithFiles):
 
     @property
     def changes(self) -> list[str]:
-        """The names of the changes that it asks for. More than one is a mistake."""
+        """The names of the changes that it asks for. More than one is an error."""
         return [name for name in _CHANGES if (value := getattr(self, name)) is not None and value is not False]
 
     @property

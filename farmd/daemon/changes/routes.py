@@ -312,7 +312,7 @@ class ConfigurationRoutes(Controller):
         """`_wanted`, with a review of the modules that a person has written. A rollback brings back what has run."""
         files, why = self._wanted(body, newest)
         if body.is_edit or body.module is not None:
-            parse_here(files, self._coordinator.farm_toml)  # It names a mistake with its place.
+            parse_here(files, self._coordinator.farm_toml)  # It names an error with its place.
             folder.review_changes(newest.files, files, self._coordinator.farm_toml)
         return files, why
 
@@ -338,11 +338,11 @@ class ConfigurationRoutes(Controller):
                 return without_member(files, member), f"{member} is removed"
             case WantedFiles(third_vote=str(place)):
                 if place:
-                    place = part_of(place, self._config.third_vote)
+                    place = part_of(place, self._config.tiebreaker)
                     make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
-                voted = farm_text.with_third_vote(files.farm_toml, place)
-                return replace(files, farm_toml=voted, keys=keys), f"the third vote is {place or 'removed'}"
+                voted = farm_text.with_tiebreaker(files.farm_toml, place)
+                return replace(files, farm_toml=voted, keys=keys), f"the tiebreaker is {place or 'removed'}"
             case WantedFiles(keys=str(step)):
                 return rekeying.after(KeyStep(step), files, self._make_authority), f"new keys: {step}"
             case WantedFiles(module=str(name), package=package):
@@ -351,7 +351,7 @@ class ConfigurationRoutes(Controller):
                 return with_module(
                     files, parse_here(files, self._coordinator.farm_toml), name, body.module_toml, packed
                 )
-            case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have a mistake that this text corrects.
+            case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have an error that this text corrects.
                 changed = replace(folder.read(self._config), farm_toml=shared(text))
             case _:
                 edited, changed = self._coordinator.here()

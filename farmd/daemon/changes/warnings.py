@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
 from farmd.config.farm.values import Delivery, FarmConfig, given_up
 from farmd.daemon.policy.voters import too_few_votes
@@ -47,7 +47,7 @@ def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     again = needing_new_engine(before, after)
     if after.port != before.port:
         yield (NEW_PORT_MAY_STOP_FARM if again else NEW_PORT_MAY_WAIT)(port=after.port)
-    if has_third_vote(before) and after.third_vote != before.third_vote:
+    if has_tiebreaker(before) and after.tiebreaker != before.tiebreaker:
         yield OLD_STORE_NEEDED()
     if (few := too_few_votes(after)) and ONE_VOTER.matches(few) and few != too_few_votes(before):
         yield few.variant(text=f"Warning: {few.kind.text}")

@@ -15,7 +15,7 @@ from contextlib import ExitStack, suppress
 
 from farmd.base.clock import boot_ns
 from farmd.base.waiting import readable
-from farmd.cluster.engine.net.source_filter import accept_strangers
+from farmd.cluster.engine.net.source_filter import accept_unknown_sources
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, sender_of
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
@@ -46,23 +46,25 @@ class CloneMonitor(Controller):
         boot = BootId(secrets.randbits(64))
         self._channel = Channel(configs.current.ring, config.farm, config.me.id, boot, frozenset(self._members))
         self._clones = Offenders[Finding](_SHOWN_S)
-        self._ears: list[socket.socket] = []
+        self._capture_sockets: list[socket.socket] = []
         self._counts: dict[Finding, int] = {}
 
     async def run(self) -> None:
         """Listen until cancelled."""
         with ExitStack() as stack:
-            self._ears = [stack.enter_context(ear) for ear in self._open()]
+            self._capture_sockets = [stack.enter_context(capture) for capture in self._open()]
             await super().run()
 
     async def step(self) -> StepResult:
         """A warning for each clone. While there is none, wait for a foreign datagram."""
         if not self._counts and not self._open_findings.shown:
             with select.epoll() as any_ear:
-                for ear in self._ears:
-                    any_ear.register(ear, select.EPOLLIN)
+                for capture in self._capture_sockets:
+                    any_ear.register(capture, select.EPOLLIN)
                 await readable(any_ear)
-        self._counts = {clone: self._counts.get(clone, 0) + 1 for ear in self._ears for clone in self._heard(ear)}
+        self._counts = {
+            clone: self._counts.get(clone, 0) + 1 for capture in self._capture_sockets for clone in self._heard(capture)
+        }
         for clone, count in self._counts.items():
             if count >= _IN_A_ROW and self._clones.see(clone):
                 self._emit("member.cloned", clone.text)
@@ -73,21 +75,21 @@ class CloneMonitor(Controller):
         for address in self._config.me.addresses:
             family = socket.AF_INET if address.version == 4 else socket.AF_INET6
             with suppress(OSError), ExitStack() as undo:  # `HostController` reports an address that this server lacks.
-                ear = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_UDP)
-                undo.enter_context(ear)
-                accept_strangers(ear, members, self._config.port)
-                ear.bind((str(address), 0))
+                capture = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_UDP)
+                undo.enter_context(capture)
+                accept_unknown_sources(capture, members, self._config.port)
+                capture.bind((str(address), 0))
                 undo.pop_all()
-                yield ear
+                yield capture
 
-    def _heard(self, ear: socket.socket) -> set[Finding]:
+    def _heard(self, capture: socket.socket) -> set[Finding]:
         """A finding for each foreign address that sends a member's heartbeats. These may be mere replays."""
         found = set()
         known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
         with suppress(OSError):  # The socket has no more packets.
             for _ in range(_AT_ONCE):
-                packet, (source, *_rest) = ear.recvfrom(_PACKET_BYTES)
-                ip_bytes = 4 * (packet[0] & 0xF) if ear.family == socket.AF_INET else 0
+                packet, (source, *_rest) = capture.recvfrom(_PACKET_BYTES)
+                ip_bytes = 4 * (packet[0] & 0xF) if capture.family == socket.AF_INET else 0
                 datagram = packet[ip_bytes + _UDP_BYTES :]
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
                 if source not in known and opened == Dropped(DropReason.MISNUMBERED):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the engine whether the gateway answers. In a farm of two without a third vote, that decides who serves."""
+"""Tells the engine whether the gateway answers. In a farm of two without a tiebreaker, that decides who serves."""
 
 from __future__ import annotations
 

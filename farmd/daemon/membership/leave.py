@@ -13,7 +13,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.base.files.durable import replace_file
 from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.protocol.values.requests import Depart, Leave
 from farmd.compat.sentences import is_unreachable_gateway
 from farmd.config.farm.values import FarmConfig, Profile
@@ -56,13 +56,13 @@ async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
 
     None if that server cannot be asked.
     """
-    if config.profile is not Profile.AVAILABLE and not has_third_vote(config):
+    if config.profile is not Profile.AVAILABLE and not has_tiebreaker(config):
         return ""
     for peer in (node for node in config.nodes if node != config.me):
         with suppress(FarmError):
             status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
             if not all(vote["answers"] for vote in status.get("third_vote", ())):
-                return f"for {peer.name}, the store of the third vote"
+                return f"for {peer.name}, the tiebreaker"
             if any(GATEWAY_UNREACHABLE.matches(one) or is_unreachable_gateway(one) for one in status["problems"]):
                 return f"for {peer.name}, the gateway {config.gateway}"
             return ""
@@ -90,7 +90,7 @@ class Departure:
         """`movable` returns the modules that run here, and move to another node when this node is drained.
 
         `missed_here` names the store or gateway if it does not answer this server.
-        `refuses_writes`: see `ThirdVoteController`.
+        `refuses_writes`: see `TiebreakerController`.
         """
         self._nodes, self._missed_here, self._refuses_writes = nodes, missed_here, refuses_writes
         self._engine = engine
@@ -130,7 +130,7 @@ class Departure:
         if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
             with suppress(FarmError, OSError):
                 if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
-                    return "the store of the third vote refuses writes"
+                    return "the tiebreaker refuses writes"
         said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
         missed = self._missed_here() if said is None else said
         return missed and f"{missed} does not answer"

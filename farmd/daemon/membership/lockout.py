@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.config.farm.values import FarmConfig, Member, Profile
 from farmd.daemon.membership.boot_consent import BootConsent
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, EmitEvent, StepResult
@@ -41,7 +41,7 @@ class Lockout(Controller):
         self.every_s = _POLL_S if len(config.members) == 2 else _CALM_S  # With more, no server goes on alone.
         self._is_out = False
         self._known = asyncio.Event()
-        goes_by_gateway = config.profile is Profile.AVAILABLE and not has_third_vote(config)
+        goes_by_gateway = config.profile is Profile.AVAILABLE and not has_tiebreaker(config)
         self._consent = BootConsent(config.state_dir) if goes_by_gateway else None
 
     async def may_be_alone(self) -> bool:

@@ -64,11 +64,11 @@ from farmd.mirror.connection.agent_calls import (
     RunVerb,
     VerbOptions,
 )
-from farmd.mirror.datapath.copy_state import check_removal
-from farmd.mirror.datapath.covers import refuse_if_cover_moved
 from farmd.mirror.datapath.directories import lock
+from farmd.mirror.datapath.guard_mounts import refuse_if_guard_mount_moved
 from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
+from farmd.mirror.datapath.replica_state import check_removal
 from farmd.model.agent_status import AgentStatus
 from farmd.model.events import MirrorEventType
 from farmd.stories.book import UNWATCHED
@@ -262,7 +262,7 @@ class Mirrors(Controller):
         """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
         found = []
         for name in self.names():
-            with suppress(FarmError):  # A mirror.toml with a mistake was not written for a module.
+            with suppress(FarmError):  # A mirror.toml with an error was not written for a module.
                 found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
         return found
 
@@ -324,7 +324,7 @@ class Mirrors(Controller):
 
     async def _start(self, name: str) -> Mapping[str, Any]:
         """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
-        self._config(name)  # Raises if mirror.toml has a mistake, and names its line.
+        self._config(name)  # Raises if mirror.toml has an error, and names its line.
         await self._process(name).start()
         self._want(name, wanted=True)
         status = await self._ready(name)
@@ -364,7 +364,8 @@ class Mirrors(Controller):
         return answer
 
     async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
-        """Remove the mirror's folder and covers. The files in its directories stay. `force`: see `check_removal`."""
+        """Remove the mirror's folder and guard mounts. The files in its directories stay. `force`: see
+        `check_removal`."""
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
@@ -385,8 +386,10 @@ class Mirrors(Controller):
             await asyncio.sleep(_POLL_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
-            for each in config.directories:  # If a moved cover was the reason, say so here, not only in systemd's log.
-                refuse_if_cover_moved(folder, each)
+            for (
+                each
+            ) in config.directories:  # If a moved guard mount was the reason, say so here, not only in systemd's log.
+                refuse_if_guard_mount_moved(folder, each)
             raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
@@ -424,7 +427,8 @@ class Mirrors(Controller):
         return self._is_wanted(name) and not self._process(name).failure
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
-        """Whether the register shows a takeover or, unless `by_register`, this copy is no primary. Raises FarmError."""
+        """Whether the register shows a takeover or, unless `by_register`, this replica is no primary. Raises
+        FarmError."""
         return await IsReplaced(by_register).send(self._process(name).ask, within_s=_REGISTER_S)
 
     # ---- one mirror ----
@@ -498,7 +502,7 @@ class Mirrors(Controller):
     def _named(self, name: str, text: str) -> str:
         """An agent's text for people: with a server's name for "node 1"."""
         if _NODE.search(text := agents_advice(name, text, has_module=name in self._modules)):
-            with suppress(FarmError):  # With a mistake in mirror.toml the numbers stay.
+            with suppress(FarmError):  # With an error in mirror.toml the numbers stay.
                 nodes = self._modules[name].nodes if name in self._modules else self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
         return text

@@ -123,9 +123,9 @@ class Registers(Controller):
         meet = all(
             _always_meet(voters, voter_set.lists[-1]) for voters in voter_set_for_registers(read_voter_set(old)).lists
         )
-        return meet and await asyncio.to_thread(self._go_without_copy, old)
+        return meet and await asyncio.to_thread(self._go_without_replica, old)
 
-    def _go_without_copy(self, old: str) -> bool:
+    def _go_without_replica(self, old: str) -> bool:
         """Note that the voter set `old` is left without a copy. False if an earlier one was, too: changes add up."""
         with suppress(OSError):
             if not self._uncopied.exists():

@@ -36,7 +36,7 @@ from farmd.findings.catalogue.mirrors import (
     UNGUARDED_DIRECTORY,
 )
 from farmd.findings.finding import Finding, Severity
-from farmd.mirror.datapath.covers import uncovered
+from farmd.mirror.datapath.guard_mounts import unguarded
 from farmd.model.agent_status import AgentStatus, PromotionAdvice
 
 _DISK_ERRORS = (errno.EROFS, errno.EIO)
@@ -143,7 +143,7 @@ def _is_secondary_full(status: AgentStatus) -> bool:
 
 
 def awaits_peer(status: AgentStatus) -> bool:
-    """Whether this copy could be promoted, but the peer is primary or may be."""
+    """Whether this replica could be promoted, but the peer is primary or may be."""
     return bool(status["role"] == "waiting" and status["consistent"] and status["peer"]["primary"] is not False)
 
 
@@ -155,15 +155,15 @@ def is_serving(status: AgentStatus) -> bool:
 
 
 def stopped_status(folder: Path) -> dict[str, Any]:
-    """A mistake in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
+    """An error in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
     status: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
     with suppress(FarmError):
         config = load_or_recall(folder)
         status = config.stopped
         # A mirror without a record was never started: programs still use its directories.
-        if (folder / "record").exists() and (paths := uncovered(config)):
+        if (folder / "record").exists() and (paths := unguarded(config)):
             are = f"{', '.join(map(str, paths))} {'are' if paths[1:] else 'is'}"
-            status["cover_trouble"] = f"{are} not covered, so what programs write there is not replicated"
+            status["cover_trouble"] = f"{are} not guarded, so what programs write there is not replicated"
     try:
         load(folder)
     except FarmError as error:

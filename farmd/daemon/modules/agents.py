@@ -149,7 +149,7 @@ class OcfAgents(Controller):
             owners = {self._me.id} if machine.runs else set()
         else:
             owners = {node for node in view.members if view.weights[self._group][node]}
-            said = {name: report.hindrance(node, self._group) for node, name in self._names.items()}
+            said = {name: report.unavailability(node, self._group) for node, name in self._names.items()}
             self._unwell = [name for name in said if said[name] is Unavailability.NOT_WELL]
         self._is_elsewhere = bool(owners - {self._me.id})
         if owners == {self._me.id} and machine.runs:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps systemd from starting the services of a new mirror at boot: they would find only its cover, and fail."""
+"""Keeps systemd from starting the services of a new mirror at boot: they would find only its guard mount, and fail."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ async def plan_change(
 
 
 def changed(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
-    """`old` after the change. What is so already is no mistake: a command may be repeated. Raises BadRequest."""
+    """`old` after the change. What is so already is no error: a command may be repeated. Raises BadRequest."""
     add, drop = _paths("--add-directory", wanted.add), _paths("--drop-directory", wanted.drop)
     kept = [one for one in old.directories if posixpath.normpath(one) not in drop]
     known = set(map(posixpath.normpath, old.directories))

@@ -150,8 +150,10 @@ class FootprintMonitor(Controller):
         found = [unmirrored(files, scope.mirrored, await _linked(scope.mirrored), **about)] if files else []
         # A module of scripts may start any unit, so nobody knows which processes are its own.
         if config.services and config.strict_scripts:
-            strangers = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
-            found += [FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in strangers.items()]
+            groups_of_others = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
+            found += [
+                FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in groups_of_others.items()
+            ]
         return found
 
     async def _differences(self) -> list[Finding]:

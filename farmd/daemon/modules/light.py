@@ -257,7 +257,7 @@ class SingleInstance(Controller, Placement):
 
     async def _fail_back(self, report: EngineReport) -> None:
         seen, machine = self._seen, self._supervisor.machine
-        is_recovering = report.hindrance(seen.me, self._group) is Unavailability.RECOVERING
+        is_recovering = report.unavailability(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
         is_steady = is_steady and (self._agents is None or self._agents.have_passed)
         if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
@@ -299,7 +299,9 @@ class SingleInstance(Controller, Placement):
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)
-        well = {node for node in view.members if report.hindrance(node, self._group) is not Unavailability.NOT_WELL}
+        well = {
+            node for node in view.members if report.unavailability(node, self._group) is not Unavailability.NOT_WELL
+        }
         well -= {node for node, priority in self._owner.priorities.items() if not priority}
         return OwnerSeen(
             me,

@@ -93,7 +93,7 @@ _SWITCHES = {
 _PAIR_COMMANDS = {
     "swap": "is handed over to its other node",
     "prim": "becomes primary here",
-    "trial": "starts on a clone of its copy",
+    "trial": "starts on a clone of its replica",
 }
 
 

@@ -64,7 +64,7 @@ from farmd.findings.catalogue.updates import APPLICATION_UPDATING
 from farmd.findings.finding import Finding, event_of
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.model.agent_status import AgentStatus
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
@@ -76,12 +76,12 @@ from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.takeover import (
     AllowApplication,
     AskForHandover,
-    CopyRole,
-    CopySeen,
     DirectMirror,
     MirrorVerb,
     PairSeen,
     PairState,
+    ReplicaRole,
+    ReplicaSeen,
     ReportPair,
     TakeoverMachine,
     can_hand_over,
@@ -163,7 +163,7 @@ class PrimaryStandby(Controller, Placement):
             nodes,
             self.peer,
             emit,
-            lambda: self._seen.copy.role,
+            lambda: self._seen.replica.role,
             lambda: self.change.not_yet_mirrored,
         )
         self._alone_since_s = time.monotonic()
@@ -175,8 +175,10 @@ class PrimaryStandby(Controller, Placement):
         self.peer_has_clients = False
         """At the last poll, the view gave the module's clients to the other node."""
         self._peer_is_first = False
-        """This copy is new, and the other node has said that its files become the first copy."""
-        self._seen = PairSeen(CopySeen(CopyRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False)
+        """This replica is new, and the other node has said that its files become the initial data."""
+        self._seen = PairSeen(
+            ReplicaSeen(ReplicaRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False
+        )
         supervisor.subscribe(self.wake)
         mirrors.subscribe(mirror.name, MirrorsModule(pair.nodes, self.wake, self._is_stopped, self._starter.explains))
 
@@ -208,7 +210,7 @@ class PrimaryStandby(Controller, Placement):
 
     @property
     def first_on(self) -> str:
-        """The node whose files become the first copy; "" if the mirror has begun, or nobody was named."""
+        """The node whose files become the initial data; "" if the mirror has begun, or nobody was named."""
         if self._supervisor.first_mark.exists():
             return self._config.me.name
         return self._peer.name if self._peer_is_first else ""
@@ -227,7 +229,7 @@ class PrimaryStandby(Controller, Placement):
         yield from self.footprint.findings
         if self.update.manager_pid:
             yield APPLICATION_UPDATING(module=self._supervisor.config.name, pid=self.update.manager_pid)
-        if self._seen.copy.role is CopyRole.PRIMARY and not self._seen.peer_wanted:
+        if self._seen.replica.role is ReplicaRole.PRIMARY and not self._seen.peer_wanted:
             yield self.readiness.unwilling_peer(self._peer_said, is_paused=self._supervisor.is_paused)
         name, pair = self._supervisor.config.name, self._supervisor.config.pair
         if pair is not None and pair.by_itself and (manual := undecided(self._config, name, pair.nodes)):
@@ -235,8 +237,8 @@ class PrimaryStandby(Controller, Placement):
 
     @property
     def is_primary(self) -> bool:
-        """This node's copy is the one that programs use."""
-        return self._seen.copy.role is CopyRole.PRIMARY
+        """This node's replica is the one that programs use."""
+        return self._seen.replica.role is ReplicaRole.PRIMARY
 
     @property
     def is_for_peer(self) -> bool:
@@ -277,7 +279,7 @@ class PrimaryStandby(Controller, Placement):
         """Take steps until cancelled. Cancelling stops neither the application nor the mirror."""
         if (
             self._supervisor.machine.runs
-            and self._copy_of(await self._mirrors.status(self._mirror.name)).role in REPLACED
+            and self._replica_of(await self._mirrors.status(self._mirror.name)).role in REPLACED
         ):
             self._supervisor.allow(False, at_once=True)  # The application has lost its files. A step may come too late.
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
@@ -310,13 +312,13 @@ class PrimaryStandby(Controller, Placement):
 
     async def swap(self) -> None:
         """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
-        copy = self._copy_of(await self._mirrors.status(self._mirror.name))
+        replica = self._replica_of(await self._mirrors.status(self._mirror.name))
         module, peer = self._supervisor.config.name, self._peer.name
-        if copy.role is not CopyRole.PRIMARY:
+        if replica.role is not ReplicaRole.PRIMARY:
             raise SWITCHOVER_NOT_PRIMARY.error(module=module, me=self._config.me.name, peer=peer)
-        if not copy.connected:
+        if not replica.connected:
             raise SWITCHOVER_STANDBY_AWAY.error(module=module, peer=peer)
-        if not copy.in_sync:
+        if not replica.in_sync:
             raise SWITCHOVER_NOT_IN_SYNC.error(module=module, peer=peer)
         if self._seen.peer_drained:
             raise SWITCHOVER_STANDBY_DRAINED.error(module=module, peer=peer)
@@ -341,12 +343,12 @@ class PrimaryStandby(Controller, Placement):
     async def promote(self, accept: str, *, force: bool = False) -> None:
         """A person wants this node to be primary, and accepts a loss. Raises FarmError with what would be lost.
 
-        With `force`, an empty copy may replace the peer's files.
+        With `force`, an empty replica may replace the peer's files.
         """
         try:
             status = await self._mirrors.started(self._mirror.name)
             if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
-                accept = "stale"  # Both copies are new, but the register may remember a removed module of this name.
+                accept = "stale"  # Both replicas are new, but the register may remember a removed module of this name.
             body = VerbOptions(accept, force=force) if accept else NO_OPTIONS
             await self._mirrors.command(self._mirror.name, MirrorVerb.PROMOTE, body)
         except DaemonUnreachable as error:
@@ -419,7 +421,7 @@ class PrimaryStandby(Controller, Placement):
         try:
             await self._mirrors.command(self._mirror.name, verb, _OPTIONS.get(verb, NO_OPTIONS))
         except FarmError as error:
-            refusal = refusal_seen(error, self._seen.copy, self.peer if self.peer_has_clients else "", self._mirror)
+            refusal = refusal_seen(error, self._seen.replica, self.peer if self.peer_has_clients else "", self._mirror)
             if refusal.why == error.cause:  # Otherwise farmd knows better than the mirror.
                 data |= event_of(error) | {"why": error.cause}
         for news in self._machine.answered(time.monotonic(), refusal):
@@ -439,8 +441,8 @@ class PrimaryStandby(Controller, Placement):
             if in_view and peer_in_view and self._group is not None and self._engine.goes_by_our_config(report):
                 peer_has_clients = Snapshot(self._config, report).others_serve(self._group)
             peer_wanted = await self._exchange_wanted(report)
-            if self._group is not None and self._group < len(report.planes):
-                has_clients = bool(report.planes[self._group].own)
+            if self._group is not None and self._group < len(report.bitmaps):
+                has_clients = bool(report.bitmaps[self._group].own)
         if count := await self.clients.follow(are_here=has_clients, has_lease=in_view, has_peer=peer_in_view):
             self._emit_about("module.clients_woken", f"asks {counted(count, 'waiting client')} to connect again")
         machine = self._supervisor.machine
@@ -448,16 +450,16 @@ class PrimaryStandby(Controller, Placement):
             self._alone_since_s = time.monotonic()
         elif machine.gave_up and time.monotonic() - self._alone_since_s >= _RETRY_ALONE_S:
             self._supervisor.command("start")  # Restarts did not help before, but no other node is left.
-        copy, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
+        replica, drains = await self._tend_mirror(), (self._config.me.id in drained, self._peer.id in drained)
         self.peer_has_clients = peer_has_clients
         if peer_has_clients:
-            copy = beside_serving_peer(copy, self._peer.name, self._mirror)
-        if self.update.manager_pid and not copy.wait_reason:
-            copy = replace(copy, wait_reason=_UPDATED)
-        if copy.peer_serves or copy.role is CopyRole.PRIMARY:
+            replica = beside_serving_peer(replica, self._peer.name, self._mirror)
+        if self.update.manager_pid and not replica.wait_reason:
+            replica = replace(replica, wait_reason=_UPDATED)
+        if replica.peer_serves or replica.role is ReplicaRole.PRIMARY:
             self._led_s = time.monotonic()
-        peer_wanted = peer_wanted and not copy.runs_there
-        self._seen = PairSeen(copy, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
+        peer_wanted = peer_wanted and not replica.runs_there
+        self._seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
         return self._seen
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
@@ -468,7 +470,7 @@ class PrimaryStandby(Controller, Placement):
         self._eligibility.report(group, MODULE, self._condition())
         await self._eligibility.flush(report, group)
         is_heard = report.view is not None and self._peer.id in report.view.members
-        self._peer_said = report.hindrance(self._peer.id, group) if is_heard else Unavailability.NONE
+        self._peer_said = report.unavailability(self._peer.id, group) if is_heard else Unavailability.NONE
         return self._peer_said < Unavailability.NOT_WELL
 
     def _condition(self) -> Condition:
@@ -478,41 +480,44 @@ class PrimaryStandby(Controller, Placement):
             return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
         return MET if self._supervisor.machine.wanted else unmet(STANDBY_STOPPED(module=name), is_planned=True)
 
-    def _copy_of(self, status: AgentStatus) -> CopySeen:
+    def _replica_of(self, status: AgentStatus) -> ReplicaSeen:
         is_consistent = not (status.get("split") or status.get("half_synced"))
         return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
 
-    async def _tend_mirror(self) -> CopySeen:
-        """Start the mirror if it does not run, and give a new mirror its first content. Returns the copy's state."""
+    async def _tend_mirror(self) -> ReplicaSeen:
+        """Start the mirror if it does not run, and give a new mirror its first content. Returns the replica's state."""
         status = await self._mirrors.status(self._mirror.name)
         if await self.change.tend(status):
             self.wake()
-            return CopySeen(CopyRole.AWAY, wait_reason=_STARTS)
+            return ReplicaSeen(ReplicaRole.AWAY, wait_reason=_STARTS)
         if status["role"] == "stopped":
             if not self._supervisor.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._starter.start()
-            return CopySeen(CopyRole.AWAY, wait_reason=self._starter.wait_reason)
-        seen, is_barred = self._copy_of(status), bool(status.get("barred"))
-        # Barred: the agent takes no connection, as after somebody has unmounted a cover.
+            return ReplicaSeen(ReplicaRole.AWAY, wait_reason=self._starter.wait_reason)
+        seen, is_barred = self._replica_of(status), bool(status.get("barred"))
+        # Barred: the agent takes no connection, as after somebody has unmounted a guard mount.
         with suppress(FarmError):  # The application may then run in the backing directory.
             await self._strays.poll(is_forbidden=is_barred or seen.role in REPLACED, at_once=is_barred)
             if status.get("old_application") and not self._supervisor.machine.runs:
                 await self._mirrors.command(self._mirror.name, "application-ended")
         if not (is_new := status.get("generation", BLANK) == BLANK):
-            with suppress(OSError):  # A mark left over would promote this copy after `resync --give-up`.
+            with suppress(OSError):  # A mark left over would promote this replica after `resync --give-up`.
                 self._supervisor.first_mark.unlink(missing_ok=True)
-        elif seen.role is CopyRole.IDLE and self._supervisor.first_mark.exists():
-            return CopySeen(
-                CopyRole.AWAY, wait_reason=await self._promote_first(is_image=bool(status.get("image_bytes")))
+        elif seen.role is ReplicaRole.IDLE and self._supervisor.first_mark.exists():
+            return ReplicaSeen(
+                ReplicaRole.AWAY, wait_reason=await self._promote_first(is_image=bool(status.get("image_bytes")))
             )
-        self._peer_is_first = is_new and seen.role is CopyRole.IDLE and seen.connected and await self._ask_if_first()
-        if self._peer_is_first:  # The advice to choose a first copy would be wrong: somebody has chosen.
+        self._peer_is_first = is_new and seen.role is ReplicaRole.IDLE and seen.connected and await self._ask_if_first()
+        if self._peer_is_first:  # The advice to choose the initial data would be wrong: somebody has chosen.
             step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
-            return replace(seen, wait_reason=WaitReason(f"the files of {self._peer.name} become the first copy", step))
+            return replace(
+                seen, wait_reason=WaitReason(f"the files of {self._peer.name} become the initial data", step)
+            )
         return seen
 
     async def _ask_if_first(self) -> bool:
-        """Whether the other node is about to make its files the first copy. If it is silent, its last answer holds."""
+        """Whether the other node is about to make its files the initial data. If it is silent, its last answer
+        holds."""
         with suppress(FarmError):
             said = await self._nodes.call(
                 self._peer.name, "GET", module_path(self._supervisor.config.name), within_s=_ASK_S
@@ -521,7 +526,7 @@ class PrimaryStandby(Controller, Placement):
         return self._peer_is_first
 
     async def _promote_first(self, *, is_image: bool) -> WaitReason:
-        """Make this server's files the first copy, as `module add` has asked. Returns what the module waits for."""
+        """Make this server's files the initial data, as `module add` has asked. Returns what the module waits for."""
         if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()
@@ -530,11 +535,11 @@ class PrimaryStandby(Controller, Placement):
             await self.promote("first", force=True)  # The person has agreed to the plan of `module add`.
         except FarmError as error:
             give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._supervisor.config.name}`"
-            why = f"its files here cannot be the first copy yet: {error.cause}"
+            why = f"its files here cannot be the initial data yet: {error.cause}"
             is_of_image = IMAGE_NOT_FILLED.matches(error) or NO_ROOM_TO_COPY.matches(error) or is_about_image(error)
             return WaitReason(why, give_up if is_of_image else "")
         self._supervisor.first_mark.unlink(missing_ok=True)
-        return WaitReason("its files here become the first copy")
+        return WaitReason("its files here become the initial data")
 
 
 class MirrorStarter:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What adding a ready module would write, and what a person should know before adding it.
 
-Two mistakes are looked for before a running database is touched. A command that was typed on the wrong one of two
+Two errors are looked for before a running database is touched. A command that was typed on the wrong one of two
 servers would replace the data that count. And a firewall would keep the new mirror from starting, with the database
 stopped for it.
 """
@@ -124,7 +124,7 @@ def refuse_unfit_standby(config: FarmConfig, other: str) -> None:
         step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
         cause = "that is not one of the other servers of this cluster"
         if any(one.name == other and one not in config.nodes for one in config.members):
-            cause = "a witness only votes, and keeps no copy"
+            cause = "a witness only votes, and keeps no replica"
         raise INVALID_STANDBY.error(other=other, cause=cause, remedy=step)
 
 
@@ -143,7 +143,7 @@ def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding |
         voters, both = config.voters, (one for one in config.members if one.name in pair)
         needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
         return NO_AUTOMATIC_FAILOVER_FROM(module=module, needed=needed) if needed else None
-    return None if config.third_vote else NO_AUTOMATIC_FAILOVER(module=module)
+    return None if config.tiebreaker else NO_AUTOMATIC_FAILOVER(module=module)
 
 
 async def refuse_unfit_image(image: str, directory: str) -> None:
@@ -174,8 +174,8 @@ async def examine_other(
 ) -> OtherData:
     """Compare the data on `other` with those of this server.
 
-    After the removal of a mirror, only a person can choose between its copies. Sizes and times do not tell which is
-    better: a stale copy has the newest files as soon as somebody starts its database. That doubt is only for a
+    After the removal of a mirror, only a person can choose between its replicas. Sizes and times do not tell which is
+    better: a stale replica has the newest files as soon as somebody starts its database. That doubt is only for a
     mirror that `is_new`: else this server is the primary.
     """
     doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a module of mode `mirror` could go on on its other server. Each of the two servers checks its own side.
 
-The primary looks for data outside of the mirror, such as a tablespace that was made later, for mistakes in the
+The primary looks for data outside of the mirror, such as a tablespace that was made later, for errors in the
 application's settings, and for an application that was updated but not restarted. The secondary checks whether the
 application could start there. So people learn of these faults before the first failover.
 """
@@ -60,16 +60,16 @@ from farmd.model.unavailability import Unavailability
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState
 from farmd.modules.outside import EmitWithCause
-from farmd.modules.takeover import CopyRole
+from farmd.modules.takeover import ReplicaRole
 
 _ASK_S = 3.0
-_MISTAKES_S = 10
-"""Seconds for the search for mistakes in the application's settings. A swap waits equally long for its check."""
+_VALIDATION_S = 10
+"""Seconds for the search for errors in the application's settings. A swap waits equally long for its check."""
 _STANDBY_S = 2.5
 """Seconds for the check that the primary asks for before a swap. The primary waits `_ASK_S`."""
 _KNOCK_S = 1.5
 _FOLLOWS_S = 1.0
-"""Seconds to wait for the role of the peer's copy. Shorter than `_ASK_S`, because clients wait meanwhile."""
+"""Seconds to wait for the role of the peer's replica. Shorter than `_ASK_S`, because clients wait meanwhile."""
 _AGAIN_S, _OPEN_S = 300.0, 60.0
 """Seconds between checks; shorter while a problem is open."""
 _REPLACED = " (deleted)"
@@ -90,18 +90,18 @@ class PairReadiness(Controller):
         nodes: ClusterNodes,
         peer: str,
         emit: EmitWithCause,
-        role: Callable[[], CopyRole] = lambda: CopyRole.AWAY,
+        role: Callable[[], ReplicaRole] = lambda: ReplicaRole.AWAY,
         not_yet_mirrored: Callable[[], list[str]] = list,
     ) -> None:
-        """`role` returns the role of this server's copy."""
+        """`role` returns the role of this server's replica."""
         super().__init__()
-        self._role, self._checked_as, self._checked_s = role, CopyRole.AWAY, 0.0
+        self._role, self._checked_as, self._checked_s = role, ReplicaRole.AWAY, 0.0
         self.finding: Finding | None = None
         self._not_yet_mirrored = not_yet_mirrored
         self._checked_without: list[str] = []
         self._held: list[str] = []
         """The folders outside of the mirror in which this server had data at the last check."""
-        self._mistake: Finding | None = None
+        self._validation_error: Finding | None = None
         """What was wrong with the application's settings at the last check."""
         self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
@@ -112,7 +112,7 @@ class PairReadiness(Controller):
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
         is_due |= self._checked_without != self._not_yet_mirrored()
-        if role in (CopyRole.PRIMARY, CopyRole.SECONDARY) and (role is not self._checked_as or is_due):
+        if role in (ReplicaRole.PRIMARY, ReplicaRole.SECONDARY) and (role is not self._checked_as or is_due):
             self._checked_as, self._checked_s, self._checked_without = role, now_s, self._not_yet_mirrored()
             await self._check(role)
         return StepResult()
@@ -138,14 +138,14 @@ class PairReadiness(Controller):
     async def is_replaced(self) -> bool:
         """Whether the other server has taken over, as the register says. Raises FarmError if nobody knows.
 
-        While the register is away the other server may know: it has not taken over if its copy follows this one.
+        While the register is away the other server may know: it has not taken over if its replica follows this one.
         """
         name = self._config.name
         try:
             return await self._mirrors.is_replaced(name)
         except FarmError:
             said = await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{name}", within_s=_FOLLOWS_S)
-            if said.data.get("role") not in (CopyRole.SECONDARY, CopyRole.TARGET):
+            if said.data.get("role") not in (ReplicaRole.SECONDARY, ReplicaRole.TARGET):
                 raise
             return False
 
@@ -156,9 +156,9 @@ class PairReadiness(Controller):
         return None
 
     async def has_rival(self) -> bool:
-        """Whether the other server says that its copy is primary, and that the module should run there."""
+        """Whether the other server says that its replica is primary, and that the module should run there."""
         name = self._config.name
-        is_primary = await self._said(f"/v1/mirrors/{name}", "role") == CopyRole.PRIMARY
+        is_primary = await self._said(f"/v1/mirrors/{name}", "role") == ReplicaRole.PRIMARY
         return is_primary and bool(await self._said(module_path(name), "wanted"))
 
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
@@ -188,7 +188,7 @@ class PairReadiness(Controller):
         return ""
 
     async def blocked_mirror(self) -> str:
-        """The address of the peer's copy if a firewall drops new connections to it; else ""."""
+        """The address of the peer's replica if a firewall drops new connections to it; else ""."""
         place = str((await self._mirrors.status(self._config.name)).get("peer", {}).get("address", ""))
         return place if place and is_silence(await refusal(*address(place), _KNOCK_S)) else ""
 
@@ -201,13 +201,13 @@ class PairReadiness(Controller):
         if firewall:
             raise SWITCHOVER_FIREWALL.error(module=name, cause=firewall["text"], remedy=firewall["next_step"])
         with suppress(FarmError, OSError):  # Then the last check counts: a disk that hangs is a reason to swap.
-            async with asyncio.timeout(_MISTAKES_S):
-                await self._check(CopyRole.PRIMARY)
+            async with asyncio.timeout(_VALIDATION_S):
+                await self._check(ReplicaRole.PRIMARY)
         if self._held and self._needs_links:
             raise self._not_copied().variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}").as_error()
-        if self._mistake:
+        if self._validation_error:
             text, remedy = f"it {SETTINGS_INVALID.text}", f"The module stays here. {SETTINGS_INVALID.remedy}"
-            raise self._mistake.variant(about="module {module}", text=text, remedy=remedy).as_error()
+            raise self._validation_error.variant(about="module {module}", text=text, remedy=remedy).as_error()
         await self._mirrors.command(name, "check-swap")
         try:
             said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
@@ -218,9 +218,9 @@ class PairReadiness(Controller):
         if place := said.data.get("blocked"):
             raise SWITCHOVER_MIRROR_PORT.error(module=name, peer=peer, place=place)
 
-    async def _check(self, role: CopyRole) -> None:
+    async def _check(self, role: ReplicaRole) -> None:
         """Renew what `status` shows and what a swap goes by."""
-        await (self._check_as_secondary() if role is CopyRole.SECONDARY else self._check_as_primary())
+        await (self._check_as_secondary() if role is ReplicaRole.SECONDARY else self._check_as_primary())
 
     async def _check_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
@@ -234,8 +234,8 @@ class PairReadiness(Controller):
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         outside = self._not_copied() if self._held else self._not_here(lacking)
-        self._mistake = None if outside else await self._wrong_settings()
-        self._show(outside or self._mistake or await self._outdated())
+        self._validation_error = None if outside else await self._wrong_settings()
+        self._show(outside or self._validation_error or await self._outdated())
 
     def _show(self, found: Finding | None, lead: str = "") -> None:
         """Put `found` into `status`, after the words `lead`, and into an event if it is new. None ends the problem."""
@@ -267,13 +267,13 @@ class PairReadiness(Controller):
 
     async def _wrong_settings(self) -> Finding | None:
         """What is wrong if the application's settings would fail its next start. None also if it does not answer."""
-        script = catalogue.mistakes_script(self._config.services)
+        script = catalogue.validation_script(self._config.services)
         if not script or not systemd.present():
             return None
         words = ["sh", "-c", script, "sh", *catalogue.changed_options(self._config.unit_settings)]
         # Without `true` the journal shows a failed unit.
-        script = f"timeout {_MISTAKES_S} {shlex.join(words)} || true"
-        within_s = _MISTAKES_S + _ASK_S
+        script = f"timeout {_VALIDATION_S} {shlex.join(words)} || true"
+        within_s = _VALIDATION_S + _ASK_S
         end = await systemd.run_unconfined(
             ["sh", "-c", script], "farmd checks a database's settings", timeout_s=within_s
         )
@@ -299,10 +299,10 @@ class PairReadiness(Controller):
             # Skip ranges: the application need not listen on every port of a range.
             if len(rule.ports) == 1 and listeners.is_served(rule.protocol, rule.vip, rule.ports):
                 return STANDBY_PORT_TAKEN(port=f"{rule.ports.start}/{rule.protocol}")
-        if not (copies := (await self._mirrors.status(self._config.name)).get("copies")):
+        if not (replicas := (await self._mirrors.status(self._config.name)).get("copies")):
             raise MIRROR_DOES_NOT_ANSWER.error(module=self._config.name)
-        copy = next(iter(copies.values()))
-        end = await systemd.run_unconfined(["stat", "--format=%u", copy], "farmd reads the owner of a copy")
+        replica = next(iter(replicas.values()))
+        end = await systemd.run_unconfined(["stat", "--format=%u", replica], "farmd reads the owner of a replica")
         owner = int(end.output.strip() or 0)
         user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         pair = self._config.pair

@@ -5,7 +5,7 @@
 
 A module can also vanish while it runs, when an unconfirmed change is taken back. That must leave the application
 running. So farmd stops it, removes the mirror, and starts it again. farmd does so only on a server where the
-application has run in this boot, and whose copy is still primary or was never touched.
+application has run in this boot, and whose replica is still primary or was never touched.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from farmd.daemon.changes.mirror_ends import applied_mirrors, is_put_aside
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.boot import disabled_units
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
-from farmd.findings.catalogue.mirror_changes import LEAVING_COPY_IS_PRIMARY
+from farmd.findings.catalogue.mirror_changes import LEAVING_REPLICA_IS_PRIMARY
 from farmd.host import systemd
-from farmd.mirror.datapath.copy_state import has_generation, read_record
+from farmd.mirror.datapath.replica_state import has_generation, read_record
 from farmd.modules import memory
 from farmd.modules.outside import EmitAbout
 from farmd.revisions.files import AUTHORITY
@@ -111,10 +111,10 @@ class RemovedMirrors(Controller):
         return []
 
     async def _leave(self, module: ModuleConfig) -> None:
-        """The module's standby has moved away from here. Raises Refused if this copy is the one that counts."""
+        """The module's standby has moved away from here. Raises Refused if this replica is the one that counts."""
         name = module.name
         if (await self._mirrors.status(name))["role"] == "primary" and not await self._mirrors.is_replaced(name):
-            raise LEAVING_COPY_IS_PRIMARY.error(mirror=name, nodes=module.pair.nodes if module.pair else ())
+            raise LEAVING_REPLICA_IS_PRIMARY.error(mirror=name, nodes=module.pair.nodes if module.pair else ())
         for unit in reversed(module.services):  # This server may have been cut off while it ran the application.
             await systemd.stop(unit, _STOP_S)
         memory.forget(self._folder / name)
@@ -128,13 +128,13 @@ class RemovedMirrors(Controller):
         return bool(before and before.confirm_s and any(path.startswith(f"{name}/") for path in before.files.modules))
 
     async def _has_the_data(self, name: str, was: memory.ModuleMemory) -> bool:
-        """Whether this copy is primary, or the mirror has never touched it. Raises FarmError if nobody knows."""
+        """Whether this replica is primary, or the mirror has never touched it. Raises FarmError if nobody knows."""
         folder, record = self._mirrors.folder(name), None
         with suppress(OSError):
             record = read_record(folder / "record")
-        if record is None or not (record.consistent or record.half_synced):  # The copy is blank.
+        if record is None or not (record.consistent or record.half_synced):  # The replica is blank.
             is_damaged = record is None and has_generation(folder)
-            if is_damaged or was.ran_in:  # If farmd has run the application on it, the copy was given up.
+            if is_damaged or was.ran_in:  # If farmd has run the application on it, the replica was given up.
                 return False
             # A person may have made the peer the first primary while the two agents had no connection.
             is_running = (await self._mirrors.status(name))["role"] != "stopped"

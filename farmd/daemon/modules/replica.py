@@ -11,18 +11,18 @@ from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.model.agent_status import AgentStatus
 from farmd.modules.machine import WaitReason
-from farmd.modules.takeover import CopyRole, CopySeen
+from farmd.modules.takeover import ReplicaRole, ReplicaSeen
 
 BLANK = "0"
-"""The generation of a copy that holds nothing of the mirror."""
-REPLACED = (CopyRole.SECONDARY, CopyRole.TARGET, CopyRole.IDLE)
+"""The generation of a replica that holds nothing of the mirror."""
+REPLACED = (ReplicaRole.SECONDARY, ReplicaRole.TARGET, ReplicaRole.IDLE)
 """Roles in which an application that still runs has certainly lost its files."""
 _ROLES = {
-    "primary": CopyRole.PRIMARY,
-    "secondary": CopyRole.SECONDARY,
-    "target": CopyRole.TARGET,
-    "waiting": CopyRole.IDLE,
-    "silent": CopyRole.SILENT,
+    "primary": ReplicaRole.PRIMARY,
+    "secondary": ReplicaRole.SECONDARY,
+    "target": ReplicaRole.TARGET,
+    "waiting": ReplicaRole.IDLE,
+    "silent": ReplicaRole.SILENT,
 }
 
 
@@ -32,56 +32,59 @@ def promote_command(name: str, accept: str = "") -> str:
 
 
 def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
-    """What people read when the other node is silent and no third vote knows whether it serves."""
+    """What people read when the other node is silent and no tiebreaker knows whether it serves."""
     if mirror.arbiter != "operator":
         return None
-    why = f"{peer} does not answer, and without a third vote nobody knows whether it serves"
+    why = f"{peer} does not answer, and without a tiebreaker nobody knows whether it serves"
     return WaitReason(why, f"Make sure that it is switched off, then take over: run {promote_command(mirror.name)}")
 
 
-def beside_serving_peer(copy: CopySeen, peer: str, mirror: MirrorConfig) -> CopySeen:
-    """`copy` while the view gives the module's clients to `peer`. Without a third vote only that shows who serves."""
-    # With a third vote a promotable copy gets no obstacle: it must take over if only the peer's mirror has died.
-    is_kept_back = mirror.arbiter == "operator" or copy.wait_reason is not None
-    if not is_kept_back or copy.role is not CopyRole.IDLE or copy.connected or copy.needs_repair:
-        return copy
-    return replace(copy, wait_reason=_unconnected(peer, mirror))
+def beside_serving_peer(replica: ReplicaSeen, peer: str, mirror: MirrorConfig) -> ReplicaSeen:
+    """`replica` while the view gives the module's clients to `peer`. Without a tiebreaker only that shows who
+    serves."""
+    # With a tiebreaker a promotable replica gets no obstacle: it must take over if only the peer's mirror has died.
+    is_kept_back = mirror.arbiter == "operator" or replica.wait_reason is not None
+    if not is_kept_back or replica.role is not ReplicaRole.IDLE or replica.connected or replica.needs_repair:
+        return replica
+    return replace(replica, wait_reason=_unconnected(peer, mirror))
 
 
-def refusal_seen(refusal: FarmError, copy: CopySeen, serving_peer: str, mirror: MirrorConfig) -> WaitReason:
+def refusal_seen(refusal: FarmError, replica: ReplicaSeen, serving_peer: str, mirror: MirrorConfig) -> WaitReason:
     """What people read when the mirror refuses a command. `serving_peer`: the peer if it has the clients; else ""."""
-    if serving_peer and refusal.accept and not copy.connected:  # The mirror would advise to start that peer.
+    if serving_peer and refusal.accept and not replica.connected:  # The mirror would advise to start that peer.
         return _unconnected(serving_peer, mirror)
     step = f"{remedy_of(refusal)}: run {promote_command(mirror.name, refusal.accept)}" if refusal.accept else ""
     return WaitReason(refusal.cause, step)
 
 
 def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
-    why = f"{peer} serves it, but the two copies have no connection, so this one falls behind"
+    why = f"{peer} serves it, but the two replicas have no connection, so this one falls behind"
     step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
     return WaitReason(why, step)
 
 
-def seen_of(status: AgentStatus, why: str) -> CopySeen:
+def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
     """What the takeover machine needs of a mirror's status."""
-    role = _ROLES.get(status["role"], CopyRole.AWAY)
-    if role in (CopyRole.AWAY, CopyRole.SILENT):
-        return CopySeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
+    role = _ROLES.get(status["role"], ReplicaRole.AWAY)
+    if role in (ReplicaRole.AWAY, ReplicaRole.SILENT):
+        return ReplicaSeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
     wait_reason = None
-    if role is CopyRole.IDLE and status["generation"] == BLANK:
+    if role is ReplicaRole.IDLE and status["generation"] == BLANK:
         command = f"{promote_command(status['name'], 'first')} on the server that has the right files"
         wait_reason = WaitReason("it does not start until you say which server has the right files", f"Run {command}")
         if status["peer"].get("generation") != BLANK:
-            first = "See `farmctl status` on the other server; if it is off, start it. Only if its copy is lost or new,"
-            wait_reason = WaitReason(
-                "this copy is new or was given up, so its files do not count", f"{first} run {command}"
+            first = (
+                "See `farmctl status` on the other server; if it is off, start it. Only if its replica is lost or new,"
             )
-    elif role is CopyRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
+            wait_reason = WaitReason(
+                "this replica is new or was given up, so its files do not count", f"{first} run {command}"
+            )
+    elif role is ReplicaRole.IDLE and (status["split"] or status["half_synced"] or not status["consistent"]):
         wait_reason = WaitReason(why, _remedy(status))
-    elif role is CopyRole.IDLE and status.get("disk_hangs"):
+    elif role is ReplicaRole.IDLE and status.get("disk_hangs"):
         wait_reason = WaitReason(why)
     peer, history = status["peer"], status["history"]
-    return CopySeen(
+    return ReplicaSeen(
         role,
         in_sync=status["in_sync"],
         wait_reason=wait_reason,
@@ -91,23 +94,23 @@ def seen_of(status: AgentStatus, why: str) -> CopySeen:
         is_full=status.get("full") is True,
         peer_is_full=peer.get("full") is True,
         peer_cannot_serve=peer.get("lacks_arbiter") is True or peer.get("unwritable") is True,
-        runs_there=role is CopyRole.PRIMARY and peer.get("old_application") is True,
+        runs_there=role is ReplicaRole.PRIMARY and peer.get("old_application") is True,
         needs_repair=any(map(status.get, ("split", "barred", "full", "has_disk_trouble"))),
-        is_split=role is CopyRole.IDLE and status["split"],
+        is_split=role is ReplicaRole.IDLE and status["split"],
     )
 
 
 def _remedy(status: AgentStatus) -> str:
-    """What a person can run if nothing else makes this copy serve again."""
+    """What a person can run if nothing else makes this replica serve again."""
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
     if status.get("barred"):
-        return "Fix that on this server. Then the other one brings this copy up to date"
+        return "Fix that on this server. Then the other one brings this replica up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
     mixture = ", though the files here are a mixture of old and new"
     accept, loss = ("stale", "") if status.get("has_snapshot") else ("inconsistent", mixture)
     last = f"run {promote_command(status['name'], accept)}{loss}"
     if status["peer"]["connected"]:
-        return f"See on the other server why it does not serve. Only if you give up its copy, {last}"
-    return f"Start the other server: this copy waits for it. Only if that server is lost for good, {last}"
+        return f"See on the other server why it does not serve. Only if you give up its replica, {last}"
+    return f"Start the other server: this replica waits for it. Only if that server is lost for good, {last}"

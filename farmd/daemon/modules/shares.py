@@ -135,8 +135,8 @@ class ModuleShares(Controller):
             return
         self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
-        is_hindered = report.hindrance(me, group) is Unavailability.NOT_WELL
-        if is_hindered and not self._eligibility.are_met(group):  # So that `when_all_fail` holds for each condition.
+        is_unavailable = report.unavailability(me, group) is Unavailability.NOT_WELL
+        if is_unavailable and not self._eligibility.are_met(group):  # So that `when_all_fail` holds for each condition.
             intent = replace(intent, serves=False)
         await self._eligibility.flush(report, group)
         if report.view is not None:
@@ -179,7 +179,7 @@ class ModuleShares(Controller):
     async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
         """Whether the clients stay with another primary, also while its application restarts.
 
-        Otherwise two primaries would take the clients by turns, and each copy would get a part of their commits.
+        Otherwise two primaries would take the clients by turns, and each replica would get a part of their commits.
         """
         has_none = report.view is not None and not report.view.weight(group, self._config.me.id)
         are_served = Snapshot(self._config, report).others_serve(group)
@@ -206,9 +206,9 @@ class ModuleShares(Controller):
             well_s = inf if intent.since_s is None else asyncio.get_running_loop().time() - intent.since_s
             wanted = _warm_weight(full, well_s, module.slow_start_s) if well_s < module.slow_start_s else full
         elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
-            # If all nodes are hindered, clients stay where they are. Weight 0 sends them away even then.
+            # If all nodes are unavailable, clients stay where they are. Weight 0 sends them away even then.
             me = self._config.me.id
-            is_last = report.view.weight(group, me) and report.hindrance(me, group) is Unavailability.NOT_WELL
+            is_last = report.view.weight(group, me) and report.unavailability(me, group) is Unavailability.NOT_WELL
             wanted = 0 if is_last else now
         if wanted != now:
             self._keep(module.name, Lowered(now, wanted, full))
@@ -259,7 +259,7 @@ def owner_weights(
 def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
     """The started view gives this node the clients of a mirror, and the engine does not let them in."""
     is_ours = report.view is not None and report.started and bool(report.view.share(group, config.me.id))
-    return is_ours and group in config.copies and not report.planes[group].own
+    return is_ours and group in config.replicas and not report.bitmaps[group].own
 
 
 def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the standby of a module works: on its node the application starts on a clone of the copy, and answers.
+"""Whether the standby of a module works: on its node the application starts on a clone of the replica, and answers.
 
 This happens when somebody asks, and each night if the module says at what time. `farmd.mirror.node.trial` does it, as a
 process of its own; this controller starts it, waits for the result, keeps it and logs it.
@@ -144,8 +144,8 @@ class StandbyTrial(Controller):
         name = self._supervisor.config.name
         if isinstance(found, FarmError):
             found = {"good": False, "said": f"{found.subject}: {found.cause}"}
-        self._outcome = f"did not start on a clone of its standby's copy: {found['said']}"
+        self._outcome = f"did not start on a clone of its standby's replica: {found['said']}"
         if found["good"]:
             took = f"answered after {found['seconds']:.1f} s"
-            self._outcome = f"started on a clone of its standby's copy and {took}: {found['said']}"
+            self._outcome = f"started on a clone of its standby's replica and {took}: {found['said']}"
         return TrialData(at=at, good=found["good"], text=f"{name} {self._outcome}", running=False)

@@ -56,9 +56,9 @@ class AddressConflicts(Controller):
         self._engine = engine
         self._peers: set[bytes] | None = None
         """The MAC addresses of the other nodes at the last step."""
-        self._claim_ears: list[socket.socket] = []
+        self._claim_sockets: list[socket.socket] = []
         self._claims = select.epoll()
-        """Readable when one of `_claim_ears` is. The kernel drops closed sockets from it."""
+        """Readable when one of `_claim_sockets` is. The kernel drops closed sockets from it."""
         self.seen = Offenders[claims.AddressClaim](_BELIEVED_S)
         self._doubtful: dict[claims.AddressClaim, float] = {}
         """Claims that VIPs are at the virtual MAC that is not used now, and when they were heard first."""
@@ -75,17 +75,17 @@ class AddressConflicts(Controller):
     def listen(self, names: Sequence[str], links: Iterable[InterfaceFacts]) -> None:
         """Listen on the interfaces `names` for hosts that claim a VIP. `links` describes all interfaces."""
         self._links = tuple(links)
-        self._claim_ears = [
-            ear for name in names for ear in claims.listen(name, (*self.config.vips, *self.config.me.addresses))
+        self._claim_sockets = [
+            capture for name in names for capture in claims.listen(name, (*self.config.vips, *self.config.me.addresses))
         ]
-        for ear in self._claim_ears:
-            self._claims.register(ear, select.EPOLLIN)
+        for capture in self._claim_sockets:
+            self._claims.register(capture, select.EPOLLIN)
 
     def close(self) -> None:
         """Close the sockets. No claim is heard until the next `listen`."""
-        for ear in self._claim_ears:
-            ear.close()
-        self._claim_ears = []
+        for capture in self._claim_sockets:
+            capture.close()
+        self._claim_sockets = []
 
     async def run(self) -> None:
         """Listen for claims, and ask the network for rivals, until cancelled."""
@@ -102,7 +102,7 @@ class AddressConflicts(Controller):
             await asyncio.sleep(_HEAR_S)  # The pause keeps a flood of claims from occupying farmd.
             config = self.config
             own = {link.mac for link in self._links}
-            found, stolen = claims.heard(self._claim_ears, config, own)
+            found, stolen = claims.heard(self._claim_sockets, config, own)
             self._defend(stolen)
             if found and config.delivery is Delivery.DIRECTED:  # Every node rightly has the VIPs at its own MAC.
                 nodes = own | peer_macs(config)

@@ -24,9 +24,9 @@ from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.sockets import Connection
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.events import EventType
 from farmd.model.nodes import CONNECTIONS_CUT
-from farmd.model.planes import Planes
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, ClientConnection, Protocol, Rule, RuleBook
 from farmd.model.view import Ballot
 
@@ -51,7 +51,7 @@ class Census:
     held: int
     """The established connections whose bucket has moved to another node. A drain waits for them."""
     forgettable: tuple[int, ...]
-    """By group: held buckets without any connection left, as a plane."""
+    """By group: held buckets without any connection left, as a bitmap."""
     is_complete: bool = True
     """False: there may be UDP sessions that have not been heard since their buckets moved."""
     held_sockets: Sequence[Connection] = field(default=(), compare=False)
@@ -63,14 +63,14 @@ class Census:
 def take_census(
     sockets: Iterable[Connection],
     rules: Sequence[Rule],
-    planes: Sequence[Planes],
+    bitmaps: Sequence[Bitmaps],
     key: bytes,
     bucket_of: Hash,
     sessions: Iterable[tuple[int, int]] = (),
     *,
     heard_all: bool = True,
 ) -> Census:
-    """Place every socket in its bucket and compare that with the planes.
+    """Place every socket in its bucket and compare that with the bitmaps.
 
     `sockets` are TCP only. `sessions` has the group and the bucket of each recent UDP session, and of each connection
     that NAT passes on. `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
@@ -81,8 +81,8 @@ def take_census(
     of a dead node would wait instead of getting a reset.
     """
     book = RuleBook(rules)
-    needed = [0] * len(planes)
-    claims = [plane.claims for plane in planes]
+    needed = [0] * len(bitmaps)
+    claims = [bitmap.claims for bitmap in bitmaps]
     established, held_sockets, cut_sockets = 0, [], []
     for socket in sockets:
         rule = None if socket.lingering else book.find(socket.vip, Protocol.TCP, socket.vport)
@@ -96,16 +96,16 @@ def take_census(
             continue
         needed[rule.group] |= bit
         established += 1
-        if planes[rule.group].held & bit:
+        if bitmaps[rule.group].held & bit:
             held_sockets.append(socket)
     held = len(held_sockets)
     for group, bucket in sessions:
-        if group < len(planes) and claims[group] >> bucket & 1:
+        if group < len(bitmaps) and claims[group] >> bucket & 1:
             needed[group] |= 1 << bucket
             established += 1
-            held += planes[group].held >> bucket & 1
-    silent = set() if heard_all else {rule.group for rule in rules if rule.has_sessions and planes[rule.group].held}
-    forgettable = tuple(0 if group in silent else plane.held & ~needed[group] for group, plane in enumerate(planes))
+            held += bitmaps[group].held >> bucket & 1
+    silent = set() if heard_all else {rule.group for rule in rules if rule.has_sessions and bitmaps[rule.group].held}
+    forgettable = tuple(0 if group in silent else bitmap.held & ~needed[group] for group, bitmap in enumerate(bitmaps))
     return Census(established, held, forgettable, not silent, held_sockets, cut_sockets)
 
 
@@ -113,7 +113,7 @@ def choose_sessions(
     noted: Iterable[tuple[int, int]],
     tracked: Iterable[tuple[int, int]],
     rules: Sequence[Rule],
-    planes: Sequence[Planes],
+    bitmaps: Sequence[Bitmaps],
 ) -> list[tuple[int, int]]:
     """Choose for each bucket which list a census counts: what the filter has `noted`, or the kernel has `tracked`.
 
@@ -124,12 +124,12 @@ def choose_sessions(
     with_udp = {rule.group for rule in rules if rule.has_sessions}
 
     def needs_notes(group: int, bucket: int) -> bool:
-        return group in with_udp or (group < len(planes) and bool(planes[group].held >> bucket & 1))
+        return group in with_udp or (group < len(bitmaps) and bool(bitmaps[group].held >> bucket & 1))
 
     return [one for one in noted if needs_notes(*one)] + [one for one in tracked if not needs_notes(*one)]
 
 
-def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], planes: Sequence[Planes]) -> Census:
+def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], bitmaps: Sequence[Bitmaps]) -> Census:
     """The census where an outside balancer places connections. Buckets mean nothing there, so all are forgettable.
 
     A connection counts by its port alone, because the balancer may have rewritten the VIP to an address of the node.
@@ -139,7 +139,7 @@ def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], 
     ports = {port for rule in tcp if rule.ports != ALL_PORTS for port in rule.ports}
     vips = {rule.vip for rule in tcp if rule.ports == ALL_PORTS}
     established = sum((socket.vport in ports or socket.vip in vips) and not socket.lingering for socket in sockets)
-    return Census(established, 0, tuple(plane.held for plane in planes))
+    return Census(established, 0, tuple(bitmap.held for bitmap in bitmaps))
 
 
 class OldConnections:
@@ -211,7 +211,7 @@ class OldConnections:
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
-        """End these connections, except those of fenced modules: this node may have the only copy of their data.
+        """End these connections, except those of fenced modules: this node may have the only replica of their data.
 
         Returns the number of sockets.
         """
@@ -309,7 +309,7 @@ class SocketCensus(Controller):
             await self._engine.call(ForgetHeld(list(empty), ballot))
         is_new = report.at_ns - report.view_since_ns < _SESSION_NS
         # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
-        return any(plane.held for plane in report.planes) or (_is_fresh(report) and (is_new or self._nat.finds))
+        return any(bitmap.held for bitmap in report.bitmaps) or (_is_fresh(report) and (is_new or self._nat.finds))
 
     async def _end_overdue(self, report: EngineReport, census: Census) -> None:
         with suppress(FarmError, OSError):  # The next census tries again.
@@ -322,17 +322,17 @@ class SocketCensus(Controller):
         config = self._config
         if config.delivery is Delivery.EXTERNAL:
             places = (*config.vips, *config.me.addresses)
-            return count_behind_balancer(sockets.connections(places), config.rules, report.planes)
+            return count_behind_balancer(sockets.connections(places), config.rules, report.bitmaps)
         found = sockets.connections(config.vips)
-        if report.view is not None and any(plane.held | plane.fresh for plane in report.planes):
+        if report.view is not None and any(bitmap.held | bitmap.fresh for bitmap in report.bitmaps):
             self._nat.poll(report.view.ballot, report.at_ns)
             noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
-            heard = choose_sessions(noted, self._nat.found, self._rules, report.planes)
+            heard = choose_sessions(noted, self._nat.found, self._rules, report.bitmaps)
         else:
             heard = self._nat.count()
         heard_all = report.at_ns - report.view_since_ns > _SESSION_NS
-        return take_census(found, self._rules, report.planes, self._hash_key, bucket_of, heard, heard_all=heard_all)
+        return take_census(found, self._rules, report.bitmaps, self._hash_key, bucket_of, heard, heard_all=heard_all)
 
 
 def _is_fresh(report: EngineReport) -> bool:
-    return any(plane.fresh for plane in report.planes)
+    return any(bitmap.fresh for bitmap in report.bitmaps)

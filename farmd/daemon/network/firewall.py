@@ -154,7 +154,7 @@ class FirewallMonitor(Controller):
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
     async def _try_mirror(self, module: ModuleConfig) -> Finding | None:
-        """A problem if this server has a copy of `module`, and the mirror's port is blocked on the other server."""
+        """A problem if this server has a replica of `module`, and the mirror's port is blocked on the other server."""
         me, pair = self._config.me, module.pair
         peer = next((one for one in self._config.nodes if pair and {me.name, one.name} == set(pair.nodes)), None)
         if pair is None or peer is None:
@@ -230,7 +230,7 @@ def served_ports(
         is_mirrored = config.groups[group].name in mirrored
         if not view.weight(group, member.id):
             return is_mirrored
-        return not standby_only and (is_mirrored or report.hindrance(member.id, group) is Unavailability.NONE)
+        return not standby_only and (is_mirrored or report.unavailability(member.id, group) is Unavailability.NONE)
 
     single = (rule for rule in config.rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1)
     return sorted({rule.port for rule in single if counts(rule.group)})

@@ -92,7 +92,7 @@ class HostController(Controller):
         self._unserved = UnservedRules(config, filter_, engine, listeners, emit)
         self._safeguards = SafeguardCheck(filter_)
         self._groups: socket.socket | None = None
-        self._ears: list[socket.socket] = []
+        self._capture_sockets: list[socket.socket] = []
         self._usual_mac = config.virtual_mac
         self._is_deaf = False
         self._probes = ForwardingProbes(config, hash_key)
@@ -226,7 +226,7 @@ class HostController(Controller):
             return False
         members = frozenset() if report.view is None else report.view.members - {self._config.me.id}
         heard = (peer for peer in report.peers if peer.id in members and peer.state not in SILENT)
-        return sum(Unavailability.UNATTENDED not in peer.hindered for peer in heard) > 1
+        return sum(Unavailability.UNATTENDED not in peer.unavailable for peer in heard) > 1
 
     @property
     def _has_moved(self) -> bool:
@@ -245,7 +245,7 @@ class HostController(Controller):
         """Check this host, repair it, and tell the engine whether it can serve."""
         await self._stay_reachable()
         self._probes.poll()
-        for who in {str(sender) for ear in self._ears for sender in impostor.senders(ear)}:
+        for who in {str(sender) for capture in self._capture_sockets for sender in impostor.senders(capture)}:
             self._impostors.see(who)
             if self._logged_impostors.see(who):
                 self._emit("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
@@ -377,17 +377,17 @@ class HostController(Controller):
         if config.delivery is Delivery.DIRECTED:
             self._probes.listen(self._facts[name] for name in names)
         if config.delivery is Delivery.FLOOD:
-            self._ears = [impostor.listen(name, self._usual_mac) for name in names]
+            self._capture_sockets = [impostor.listen(name, self._usual_mac) for name in names]
         if self._reach is not None and config.spare_mac is not None:
             links = [self._facts[name] for name in names]
             setup.prepare(replace(config, virtual_mac=config.spare_mac), links)
             self._reach.listen([(facts.name, facts.mac) for facts in links])
 
     def _stop_listening(self) -> None:
-        for one in (self._groups, *self._ears):
+        for one in (self._groups, *self._capture_sockets):
             if one is not None:
                 one.close()
-        self._groups, self._ears = None, []
+        self._groups, self._capture_sockets = None, []
         self._changes.close()
         self._conflicts.close()
         self._probes.close()

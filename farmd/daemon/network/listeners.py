@@ -142,7 +142,7 @@ class UnservedRules:
         me = self._config.me.id
         is_in = report.view is not None and me in report.view.members
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
-        return not is_in and has_share and report.hindrance(me, rule.group) is Unavailability.NONE
+        return not is_in and has_share and report.unavailability(me, rule.group) is Unavailability.NONE
 
     async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
         """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""

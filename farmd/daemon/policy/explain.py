@@ -19,10 +19,10 @@ from farmd.findings.catalogue.api import (
     NO_VIP_OF_VERSION,
     PACKET_ID_OUT_OF_RANGE,
 )
+from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.buckets import BUCKETS
-from farmd.model.explanation import Explanation, PlanesData, ProofData
+from farmd.model.explanation import BitmapsData, Explanation, ProofData
 from farmd.model.nodes import NodeId
-from farmd.model.planes import CLOSED, Planes
 from farmd.model.question import PacketKind, Question
 from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
 from farmd.model.siphash import client_message, network_of, siphash13
@@ -85,8 +85,8 @@ def explain(
     view = report.view
     outside = config.delivery is Delivery.EXTERNAL
     owner = None if view is None or outside or case.lost else view.owner(case.group, bucket)
-    planes = report.planes[case.group] if report.planes else CLOSED
-    bits = _bits(planes, bucket)
+    bitmaps = report.bitmaps[case.group] if report.bitmaps else CLOSED
+    bits = _bits(bitmaps, bucket)
     with_ports = None if case.packet is PacketKind.ECHO else case
     refused = ""
     if rule is not None and owner is not None and case.packet is PacketKind.OPENING:
@@ -186,9 +186,11 @@ def _key_text(case: _Case, question: Question) -> str:
     return client
 
 
-def _bits(planes: Planes, bucket: int) -> PlanesData:
-    return PlanesData(
-        own=bool(planes.own >> bucket & 1), held=bool(planes.held >> bucket & 1), fresh=bool(planes.fresh >> bucket & 1)
+def _bits(bitmaps: Bitmaps, bucket: int) -> BitmapsData:
+    return BitmapsData(
+        own=bool(bitmaps.own >> bucket & 1),
+        held=bool(bitmaps.held >> bucket & 1),
+        fresh=bool(bitmaps.fresh >> bucket & 1),
     )
 
 
@@ -218,8 +220,8 @@ def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
     if node in view.drained:
         weight = view.weight(group, node)
         return f"{weight} (drained, but no other node can replace it)" if weight else "drained"
-    if view.hindered and node in view.hindered[group]:
-        return f"0 ({report.hindrance(node, group).word})"
+    if view.unavailable and node in view.unavailable[group]:
+        return f"0 ({report.unavailability(node, group).word})"
     return str(view.weight(group, node))
 
 
@@ -227,7 +229,7 @@ def _prove(
     config: FarmConfig,
     case: _Case,
     probe: Callable[[bytes], Probe],
-    bits: PlanesData,
+    bits: BitmapsData,
     owner: NodeId | None,
     *,
     lease_valid: bool,
@@ -246,7 +248,7 @@ def _prove(
     )
 
 
-def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
+def _sent_on(expected: tuple[Verdict, ...], bits: BitmapsData, *, foreign: bool) -> tuple[Verdict, ...]:
     """The expected verdicts in delivery `directed`: the filter forwards to the owner or a holder what it would drop."""
     if Verdict.DROP not in expected:
         return expected
@@ -255,7 +257,7 @@ def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) 
     return (Verdict.TX,) if foreign else expected
 
 
-def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
+def _expected(case: _Case, bits: BitmapsData, lease_valid: bool) -> tuple[Verdict, ...]:
     """The verdicts that the filter may give. While a bucket moves, they depend on sockets that we do not know."""
     moving = bits["fresh"] or bits["held"]
     if not lease_valid or case.lost:

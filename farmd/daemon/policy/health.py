@@ -14,8 +14,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.host.net.listeners import Listener
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.nodes import MemberState, Role
-from farmd.model.planes import Planes
 from farmd.model.rules import Address, Rule, with_listeners
 from farmd.modules.machine import ModuleState, Readiness
 
@@ -62,7 +62,7 @@ def module_at(path: str, config: FarmConfig) -> ModuleQuestion | None:
     return None
 
 
-def judge_module(
+def classify_module(
     config: FarmConfig,
     report: EngineReport,
     now_ns: int,
@@ -70,7 +70,7 @@ def judge_module(
     here: ModuleHere | None,
     served: Collection[Listener],
 ) -> Health:
-    """As `judge`, for a module. `here` is None on a node that never runs it."""
+    """As `classify`, for a module. `here` is None on a node that never runs it."""
     if why := _node_findings(config, report, now_ns):
         return Health(False, why)
     if here is None:
@@ -82,7 +82,7 @@ def judge_module(
     # The view knows who has the clients, also while farmd starts again. But if a module that runs on one node fails,
     # its supervisor knows that before the view does.
     if rules and not (here.serving is False and asked.name in config.single):
-        return judge(config, report, now_ns, rules, served)
+        return classify(config, report, now_ns, rules, served)
     return Health(True, state) if here.serving else Health(False, f"{state}, and serves no clients there")
 
 
@@ -100,7 +100,7 @@ def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
     return found or None
 
 
-def judge(
+def classify(
     config: FarmConfig, report: EngineReport, now_ns: int, rules: Sequence[Rule], served: Collection[Listener]
 ) -> Health:
     """Whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME).
@@ -176,8 +176,8 @@ def _share_findings(config: FarmConfig, report: EngineReport, group: int) -> str
         if config.me.id in report.view.drained:
             return f"{name} is drained"
         return f"{name} has weight 0 in group {config.groups[group].name}"
-    planes = report.planes[group] if group < len(report.planes) else Planes()
-    return "" if planes.own else f"{name} owns no bucket of group {config.groups[group].name} yet"
+    bitmaps = report.bitmaps[group] if group < len(report.bitmaps) else Bitmaps()
+    return "" if bitmaps.own else f"{name} owns no bucket of group {config.groups[group].name} yet"
 
 
 def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:

@@ -12,11 +12,11 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.protocol.asking import fold
-from farmd.cluster.protocol.burden import worse_nodes
-from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
+from farmd.cluster.protocol.memory.fitness import FULL_PENALTY, RULE_PENALTY
 from farmd.cluster.protocol.next_view import recast_weights
+from farmd.cluster.protocol.penalty import worse_nodes
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Request, RequestId
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Profile
@@ -26,13 +26,13 @@ from farmd.model.rules import Group, Rule
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import View, VoterSet, weights_table
 
-_BURDENS = {Unavailability.NONE: 0, Unavailability.RECOVERING: 1, Unavailability.NO_LISTENER: RULE_BURDEN}
-"""The least burden behind each unavailability: a report does not say how many rules lack a listener."""
+_PENALTIES = {Unavailability.NONE: 0, Unavailability.RECOVERING: 1, Unavailability.NO_LISTENER: RULE_PENALTY}
+"""The least penalty behind each unavailability: a report does not say how many rules lack a listener."""
 
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """A view under `config`, of which only members, drains, weights and hindrances count."""
+    """A view under `config`, of which only members, drains, weights and unavailability count."""
 
     config: FarmConfig
     view: View
@@ -69,27 +69,31 @@ class Prediction:
         def carried(nodes: frozenset[NodeId]) -> frozenset[NodeId]:
             return frozenset(nodes & stay | {renumbered[node] for node in nodes if node in renumbered})
 
-        tables, hindered = [], []
+        tables, unavailable = [], []
         for group in config.groups:
             table, place = weights_table(config.weights[group.index]), places.get(group.name)
             if place is not None:
                 table = recast_weights(view.weights[place], weights_table(self.config.weights[place]), table)
             tables.append(table)
-            hindered.append(carried(view.hindered[place]) if place is not None and view.hindered else frozenset())
+            unavailable.append(
+                carried(view.unavailable[place]) if place is not None and view.unavailable else frozenset()
+            )
         view = replace(view, members=carried(view.members), drained=view.drained & stay)
-        return Prediction(config, replace(view, weights=tuple(tables), hindered=tuple(hindered)))
+        return Prediction(config, replace(view, weights=tuple(tables), unavailable=tuple(unavailable)))
 
     def knowing(self, report: EngineReport) -> Prediction:
-        """With the hindrances of nodes that have no clients in `report`: a view names only nodes that it needs."""
-        view, hindered = self.view, []
+        """With the unavailability of nodes that have no clients in `report`: a view names only nodes that it needs."""
+        view, unavailable = self.view, []
         for group, table in enumerate(view.weights):
-            burdens = {
-                node: _BURDENS.get(report.hindrance(node, group), FULL_BURDEN) for node in view.members if table[node]
+            penalties = {
+                node: _PENALTIES.get(report.unavailability(node, group), FULL_PENALTY)
+                for node in view.members
+                if table[node]
             }
-            named = view.hindered[group] if view.hindered else frozenset()
-            worse = worse_nodes(burdens, frozenset(), named)
-            hindered.append(named | {node for node in worse if not (report.view or view).weight(group, node)})
-        return replace(self, view=replace(view, hindered=tuple(hindered)))
+            named = view.unavailable[group] if view.unavailable else frozenset()
+            worse = worse_nodes(penalties, frozenset(), named)
+            unavailable.append(named | {node for node in worse if not (report.view or view).weight(group, node)})
+        return replace(self, view=replace(view, unavailable=tuple(unavailable)))
 
     def loses(self, before: Prediction) -> Group | None:
         """A group that nobody serves, though it or one of its ports is served `before`.
@@ -98,24 +102,24 @@ class Prediction:
         """
         served = {group.index: group.name for group in before.groups if before.weights(group.index)}
         ports = [rule for rule in before.config.rules if rule.group in served]
-        heirs = {rule.group for rule in self.config.rules if any(_share_a_port(rule, other) for other in ports)}
+        successors = {rule.group for rule in self.config.rules if any(_share_a_port(rule, other) for other in ports)}
         for group in self.groups:
-            had_clients = group.name in served.values() or group.index in heirs
+            had_clients = group.name in served.values() or group.index in successors
             if had_clients and group.name not in self.config.single and not self.weights(group.index):
                 return group
         return None
 
 
-def has_tiebreaker(config: ClusterConfig) -> bool:
+def may_serve_alone(config: ClusterConfig) -> bool:
     """Whether a store or the gateway lets a node serve without a majority."""
-    return config.profile is Profile.AVAILABLE or has_third_vote(config)
+    return config.profile is Profile.AVAILABLE or has_tiebreaker(config)
 
 
 def quorum_of(config: ClusterConfig, voter_set: VoterSet, staying: AbstractSet[NodeId]) -> Quorum:
     """How the members `staying` can go on by themselves."""
     if voter_set.quorum(staying):
         return Quorum.MAJORITY
-    return Quorum.TIEBREAKER if staying and has_tiebreaker(config) else Quorum.LOST
+    return Quorum.TIEBREAKER if staying and may_serve_alone(config) else Quorum.LOST
 
 
 def if_each_fails(

@@ -9,7 +9,7 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Request, SetWeight
 from farmd.config.farm.values import ClusterConfig, Member
-from farmd.daemon.policy.prediction import Prediction, has_tiebreaker
+from farmd.daemon.policy.prediction import Prediction, may_serve_alone
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.findings.catalogue.member_commands import (
     LAST_NODE,
@@ -26,7 +26,7 @@ from farmd.model.nodes import SILENT, MemberState
 from farmd.model.rules import Group
 from farmd.model.unavailability import Unavailability
 
-_UNHINDER = {
+_REMEDIES = {
     Unavailability.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",
     Unavailability.NOT_WELL: "The group's module is not healthy on {}: first fix what `farmctl status` shows there",
     Unavailability.UNATTENDED: "farmd does not run on {}: first run `systemctl start farmd` there",
@@ -124,18 +124,18 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
     if any(module.name == group.name and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl module show {group.name}` there"
     weighted = [node for node in config.nodes if node.id != target.id and view.weights[group.index][node.id]]
-    hindered: dict[Unavailability, list[str]] = {}
-    for node in () if group.name in config.single else weighted:  # A standby is always hindered.
+    unavailable: dict[Unavailability, list[str]] = {}
+    for node in () if group.name in config.single else weighted:  # A standby is always unavailable.
         if node.id in view.members:
-            hindered.setdefault(now.report.hindrance(node.id, group.index), []).append(node.name)
-    steps = [step.format(listed(hindered[why])) for why, step in _UNHINDER.items() if why in hindered]
+            unavailable.setdefault(now.report.unavailability(node.id, group.index), []).append(node.name)
+    steps = [step.format(listed(unavailable[why])) for why, step in _REMEDIES.items() if why in unavailable]
     if not weighted:
         steps.append(f"First give another node a weight: `farmctl weight NODE 100 --group {group.name}`")
     return ". ".join(steps) or "First start another node, or give one clients again with `farmctl undrain NODE`"
 
 
 def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str) -> None:
-    """Refused if no majority of voters would stay. Profile `available` and the third vote need no majority."""
+    """Refused if no majority of voters would stay. Profile `available` and the tiebreaker need no majority."""
     me, majority = config.me, len(config.voters) // 2 + 1
     heard = report.heard | {me.id}
     staying = config.voters & heard - {me.id}
@@ -143,7 +143,7 @@ def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str)
         return
     if unreachable:
         raise TIEBREAKER_NEEDED.error(me=me.name, unreachable=unreachable)
-    if has_tiebreaker(config):
+    if may_serve_alone(config):
         return
     silent = [member for member in config.members if member.id in config.voters - heard]
     step = f"Start {', '.join(member.name for member in silent)} first, or use --force" if silent else "Use --force"

@@ -42,7 +42,9 @@ class Snapshot:
 
     def able(self, group: int) -> list[Member]:
         """Those of `serving` that can answer their clients."""
-        return [one for one in self.serving(group) if self.report.hindrance(one.id, group) <= Unavailability.RECOVERING]
+        return [
+            one for one in self.serving(group) if self.report.unavailability(one.id, group) <= Unavailability.RECOVERING
+        ]
 
     def others_serve(self, group: int) -> bool:
         """Whether another node than this one has clients of the group, or could have them at once."""

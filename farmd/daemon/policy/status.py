@@ -217,7 +217,7 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
             buckets=buckets,
             share=round(buckets / BUCKETS, 4),
         )
-        said = report.hindrance(member.id, group.index)
+        said = report.unavailability(member.id, group.index)
         if said and not Snapshot(config, report).is_standby(member.id, group.index):
             share["hindrance"] = said.word
         yield share
@@ -275,7 +275,7 @@ def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
     """Those of `names` whose engine says that its farmd is gone or hangs."""
-    unattended = [node.name for node in config.nodes if report.hindrance(node.id, 0) is Unavailability.UNATTENDED]
+    unattended = [node.name for node in config.nodes if report.unavailability(node.id, 0) is Unavailability.UNATTENDED]
     return [name for name in names if name in unattended]
 
 

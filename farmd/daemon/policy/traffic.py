@@ -40,7 +40,7 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
     yield from _unattended(config, report)
     for member in config.nodes:
         for group in (config.groups[index] for index in shared_groups(config)):
-            said = report.hindrance(member.id, group.index)
+            said = report.unavailability(member.id, group.index)
             serves = now.serves(member.id, group.index)
             if serves and report.view is not None and member.id in report.view.drained:
                 yield DRAINED_NODE_SERVES(node=member.name, group=group.name)
@@ -63,10 +63,10 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
 
     This node has a farmd. So its own engine says UNATTENDED only if it cannot write to the filter.
     """
-    if report.hindrance(config.me.id, 0) is Unavailability.UNATTENDED:
+    if report.unavailability(config.me.id, 0) is Unavailability.UNATTENDED:
         yield FILTER_LOST(me=config.me.name)
     for member in () if shared_groups(config) else config.nodes:
-        if member != config.me and report.hindrance(member.id, 0) is Unavailability.UNATTENDED:
+        if member != config.me and report.unavailability(member.id, 0) is Unavailability.UNATTENDED:
             yield FARMD_STOPPED(peer=member.name)
 
 
@@ -85,14 +85,14 @@ def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Findin
         ):
             continue
         there = [one for one in config.nodes if one.name in module.pair.nodes and one.id in view.members]
-        if not there or any(report.hindrance(one.id, group) is not Unavailability.NOT_WELL for one in there):
+        if not there or any(report.unavailability(one.id, group) is not Unavailability.NOT_WELL for one in there):
             servers = [one.name for one in there] or module.pair.nodes
             yield MODULE_UNSERVED(module=name, pair=module.pair.nodes, servers=servers)
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
     """What happens to a new client of `rule` if `owner` lacks a listener; "" if that is not known."""
-    if report.hindrance(owner, rule.group) is not Unavailability.NO_LISTENER:
+    if report.unavailability(owner, rule.group) is not Unavailability.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
         return "nothing listens there, so the client is refused; "
@@ -105,7 +105,7 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
     Nodes serve together only if they lack equally much. So if this node lacks all listeners, the other nodes do, too.
     """
     serving = Snapshot(config, report).serving(group)
-    lack = {report.hindrance(member.id, group) for member in serving}
+    lack = {report.unavailability(member.id, group) for member in serving}
     is_all = all(rule.index in report.missing for rule in config.rules if rule.group == group)
     return is_all and config.me in serving and lack == {Unavailability.NO_LISTENER}
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 
 from farmd.base.phrases import listed
 from farmd.cluster.engine.report import EngineReport
-from farmd.cluster.engine.settings.engine_config import has_third_vote
+from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.findings.catalogue.members import (
     NO_SPARE_VOTE,
@@ -92,7 +92,7 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Findi
 def too_few_votes(config: FarmConfig) -> Finding | None:
     """A warning if farm.toml lets the failure of one voter stop the other servers.
 
-    Two voters are not a majority without each other. A store can be the third vote only in a farm of two servers.
+    Two voters are not a majority without each other. A store can be the tiebreaker only in a farm of two servers.
     """
     if len(config.members) == 1 or len(config.voters) > 2 or config.profile is Profile.AVAILABLE:
         return None
@@ -101,7 +101,7 @@ def too_few_votes(config: FarmConfig) -> Finding | None:
         return (ONE_VOTER_OF_TWO if len(others) == 1 else ONE_VOTER)(voters=voters)
     if others:
         return TWO_VOTERS(voters=voters, other=others[0])
-    if has_third_vote(config):
+    if has_tiebreaker(config):
         return None
     # A provider's gateway answers on both sides of a partition, so it decides nothing.
     return (NO_TIEBREAKER_WITHOUT_GATEWAY if config.delivery is Delivery.EXTERNAL else NO_TIEBREAKER)()

@@ -55,7 +55,7 @@ class Eligibility(Controller):
         me = self._config.me
         if me.role is Role.NODE and self._engine.goes_by_our_config(report):
             for group in groups:
-                if change := decide(self._conditions[group].values(), report.hindrance(me.id, group)):
+                if change := decide(self._conditions[group].values(), report.unavailability(me.id, group)):
                     await self._engine.set_health(group, is_healthy=change.is_eligible, is_commanded=change.is_planned)
 
     async def step(self) -> StepResult:

@@ -5,7 +5,8 @@ An engine that already runs is taken over as it is. It outlives its daemon, so r
 an upgrade, a new engine succeeds the old one (`farmd.cluster.engine.succession`).
 
 An engine is asked to leave the farm and is replaced if its `fingerprint` differs, if farmd cannot understand it, if no
-heir fills new maps, or if it waits in vain to found the farm. Other changes of configuration come into force by a view.
+successor fills new maps, or if it waits in vain to found the farm. Other changes of configuration come into force by a
+view.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
+from farmd.model.bitmaps import CLOSED
 from farmd.model.buckets import NO_OWNERS
 from farmd.model.events import EventType
 from farmd.model.nodes import ENGINE, MAX_NODES
-from farmd.model.planes import CLOSED
 from farmd.model.view import NO_BALLOT, VoterSet, voter_set_of_one
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder
@@ -53,7 +54,7 @@ _RESTART_PAUSE_S = 1.0
 _QUICK_TRIES = 3
 """So many engines may follow each other at once, because clients wait. On average they are `_RESTART_PAUSE_S` apart."""
 _REPLACE_TIMEOUT_S = 10.0
-_HEIR_S = 5.0
+_SUCCESSOR_S = 5.0
 """Seconds to wait for the answer of an engine that has succeeded another."""
 _FIRST_S = 3.0
 """Seconds after farmd's start for which questions wait until the engine is found. Usually it runs already."""
@@ -90,7 +91,7 @@ class EngineSupervisor(EngineClient):
         self._emit = emit
         self._maps_are_new = maps_are_new
         self._has_renewed = False
-        """One try is enough: if the installed files are newer than this farmd, so is every heir."""
+        """One try is enough: if the installed files are newer than this farmd, so is every successor."""
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
@@ -158,7 +159,7 @@ class EngineSupervisor(EngineClient):
         # Another configuration is in force: we do not have it, or are about to start again with it.
         weights, owners = view.weights + (bytes(MAX_NODES),) * groups, view.owners + (NO_OWNERS,) * groups
         view = replace(view, weights=weights[:groups], owners=owners[:groups])
-        return replace(report, view=view, planes=(report.planes + (CLOSED,) * groups)[:groups])
+        return replace(report, view=view, bitmaps=(report.bitmaps + (CLOSED,) * groups)[:groups])
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
         """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
@@ -207,9 +208,9 @@ class EngineSupervisor(EngineClient):
     async def go_on_alone(self) -> None:
         """Make this node the only voter: the other voters are lost.
 
-        In a farm of two the node may serve already, by the third vote or the gateway's word; its clients then notice
-        nothing. Otherwise the engine is ended, and the next engine begins with the new voter set. Raises Refused if
-        there is a majority, KernelError if the voter set cannot be written.
+        In a farm of two the node may serve already, by the tiebreaker's vote or the gateway's word; its clients then
+        notice nothing. Otherwise the engine is ended, and the next engine begins with the new voter set. Raises Refused
+        if there is a majority, KernelError if the voter set cannot be written.
         """
         link = await self._running()
         report, me = await _report(link), self._config.me
@@ -309,7 +310,8 @@ class EngineSupervisor(EngineClient):
             await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
-        """Have an engine of another release succeeded. False: it serves on, for it is ours, or no heir took over."""
+        """Have an engine of another release succeeded. False: it serves on, for it is ours, or no successor took
+        over."""
         if version == __version__ or self._has_renewed:
             return False
         self._has_renewed = True
@@ -324,7 +326,7 @@ class EngineSupervisor(EngineClient):
             await reap(link.pid)
             self._maps_are_new = False
             self._emit("engine.succeeded", "another engine has taken the place of the one that ran")
-            await self._process.find(_HEIR_S * self._config.timing.slack)
+            await self._process.find(_SUCCESSOR_S * self._config.timing.slack)
             return True
         except FarmError as error:
             self._emit("engine.failed", str(error))

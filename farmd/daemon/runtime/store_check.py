@@ -34,15 +34,15 @@ def make_store_folder(place: str) -> None:
 
 
 async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
-    """Try the store of the third vote if it or its credentials change. Refused if this server cannot rely on it.
+    """Try the tiebreaker if it or its credentials change. Refused if this server cannot rely on it.
 
     `old` and `new` are the files of `before` and `after`.
     """
     login = new.keys.get(CREDENTIALS, "")
-    if not after.third_vote or (after.third_vote, login) == (before.third_vote, old.keys.get(CREDENTIALS, "")):
+    if not after.tiebreaker or (after.tiebreaker, login) == (before.tiebreaker, old.keys.get(CREDENTIALS, "")):
         return
     credentials = parse_credentials(login, Path(CREDENTIALS))
-    await _refuse_unfit(after.third_vote, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
+    await _refuse_unfit(after.tiebreaker, credentials, f"{after.farm}-trial-{after.me.id}", after.me.name)
 
 
 async def try_arbiter(mirror: MirrorConfig) -> None:

@@ -90,7 +90,7 @@ PRIMARY_NEEDS_THIS_NODE = refusal(
 REPLICA_IS_EMPTY = refusal(
     "replica-is-empty",
     "promote",
-    "this copy has no files, and {peer} {found}, which this promotion would delete",
+    "this replica has no files, and {peer} {found}, which this promotion would delete",
     "{remedy}. To begin with an empty mirror anyway, add --force",
     runbook="no-primary",
 )
@@ -115,7 +115,7 @@ WAITS_FOR_DISK = refusal(
 REPLICA_UNREADABLE = refusal(
     "replica-unreadable",
     "{verb}",
-    "{cause}, so this copy cannot be read",
+    "{cause}, so this replica cannot be read",
     "`farmctl mirror status` says how to go on",
     runbook="disk-failed",
 )
@@ -137,8 +137,8 @@ VERIFY_INCONCLUSIVE = refusal(
     "verify-inconclusive",
     "verify",
     "some names differed or could not be compared, and comparing them again took over the {freeze_s:g} s for which "
-    "changes may be frozen. They may only have been in use, or the copies may really differ",
-    "Until a verify succeeds, assume that the copies may differ. For the next try, {write_less}",
+    "changes may be frozen. They may only have been in use, or the replicas may really differ",
+    "Until a verify succeeds, assume that the replicas may differ. For the next try, {write_less}",
     runbook="replicas-differ",
     raises=TimedOut,
 )
@@ -175,7 +175,7 @@ NOT_RECEIVING = refusal(
 )
 CLONE_NOT_IN_SYNC = refusal(
     "clone-failed",
-    "this copy",
+    "this replica",
     "it is not in sync with a primary, or is being compared",
     "Wait until both are in sync",
     runbook="test-failover",
@@ -258,10 +258,10 @@ STEPPED_DOWN_ALONE = STEPPED_DOWN.variant(
     text=_STEPPED_DOWN + "; make sure that node {other} runs; if it is down, fix the cause, and promote this node"
 )
 STEPPED_DOWN_PEER_BLANK = STEPPED_DOWN.variant(
-    text=_STEPPED_DOWN + "; the copy of node {other} is new or was given up, but its files may be newer"
+    text=_STEPPED_DOWN + "; the replica of node {other} is new or was given up, but its files may be newer"
 )
 STEPPED_DOWN_NEWER = STEPPED_DOWN.variant(
-    text=_STEPPED_DOWN + "; fix the cause, and promote this node: its copy is the newer one"
+    text=_STEPPED_DOWN + "; fix the cause, and promote this node: its replica is the newer one"
 )
 
 # The advice also holds for a module's mirror: the module moves when its mirror hands over.
@@ -295,12 +295,13 @@ PEER_DISK_HANGS = RECEIVER_HANGS.variant(
 DISK_FAILED = warning(
     "disk-failed",
     "this node's disk has failed a read or a write, and may lack data that programs still see",
-    "Run `farmctl switchover {mirror}`: this copy is then compared and repaired",
+    "Run `farmctl switchover {mirror}`: this replica is then compared and repaired",
     runbook="disk-failed",
     events=("mirror.disk-failed",),
 )
 DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
-    remedy="See `dmesg`. When both copies are in sync, run `farmctl switchover {mirror}`: this copy is then compared "
+    remedy="See `dmesg`. When both replicas are in sync, run `farmctl switchover {mirror}`: "
+    "this replica is then compared "
     "and repaired"
 )
 REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk-failed")
@@ -323,5 +324,5 @@ SECONDARY_FULL = REPLICA_FULL.variant(
     "primary goes on alone"
 )
 STALE_REPLICA_FULL = REPLICA_FULL.variant(
-    text="the disk of node {number} is full, so this copy is not brought up to date"
+    text="the disk of node {number} is full, so this replica is not brought up to date"
 )

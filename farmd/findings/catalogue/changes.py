@@ -112,7 +112,7 @@ MEMBER_WAS_REMOVED = refusal(
 NODE_HAS_REPLICA = refusal(
     "node-has-replica",
     "node {node}",
-    "module {module} has a copy of its data there",
+    "module {module} has a replica of its data there",
     "Remove that module first. Or, if {node} is lost, run `farmctl replace {node}`",
     runbook="add-remove-node",
 )
@@ -192,13 +192,13 @@ UNDO_ENDS_MIRROR = UNDO_OF_NAMES.variant(
 CHANGE_ENDS_MIRROR = refusal(
     "change-ends-mirror",
     "this change",
-    "it would end the mirror of module {module}, and leave two copies that know nothing of each other",
+    "it would end the mirror of module {module}, and leave two replicas that know nothing of each other",
     "If modules/{module} is missing or edited here, copy it from another server. To end the mirror, then run `farmctl "
     "module remove {module}`: it says which server has all data",
 )
 ROLLBACK_ENDS_MIRROR = CHANGE_ENDS_MIRROR.variant(
     about="rollback",
-    text="it would take module {module} away, and leave two copies of its data that know nothing of each other",
+    text="it would take module {module} away, and leave two replicas of its data that know nothing of each other",
     remedy="If you mean that, run `farmctl module remove {module}`: it says which server has all data",
 )
 ROLLBACK_REVIVES_MIRROR = refusal(

@@ -51,7 +51,7 @@ CONFIG_PENDING_PORT_ELSEWHERE = CONFIG_PENDING_PORT.variant(
 REVISION_NOT_TAKEN = warning(
     "revision-not-taken",
     "{peer} cannot take the newest revision of the configuration: {cause}",
-    "Fix that on {peer}: it then takes the revision by itself. If the mistake is in the revision, correct it on "
+    "Fix that on {peer}: it then takes the revision by itself. If the error is in the revision, correct it on "
     "another server and run `farmctl apply`",
     runbook="config-stuck",
 )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why a mirror's directories or image cannot be used, covered or removed."""
+"""Why a mirror's directories or image cannot be used, guarded or removed."""
 
 from farmd.base.errors import FarmError, KernelError
 from farmd.findings.catalogue.module_commands import NO_SUCH_MIRROR
@@ -9,7 +9,7 @@ from farmd.findings.finding import refusal
 GUARD_MOUNTS_FAILED = refusal("guard-mounts-failed", "farmctl mirror cover", "{cause}", "Fix that, then run it again")
 GUARD_MOUNT_REFUSED = GUARD_MOUNTS_FAILED.variant(
     about="{path}",
-    text="it cannot be covered ({cause})",
+    text="it cannot be guarded ({cause})",
     remedy="Make sure that the directory is there; mirrors need root and a kernel that lets them mount",
     raises=FarmError,
 )
@@ -31,7 +31,8 @@ DIRECTORY_UNREACHABLE = refusal(
     "{path}",
     "it cannot be opened ({cause})",
     "Mount its file system; if a folder above it was renamed, give that its old name again. If its disk was replaced, "
-    "or there is no copy here yet, make the directory, and run `farmctl mirror start {mirror}`: it says what else is "
+    "or there is no replica here yet, make the directory, and run `farmctl mirror start {mirror}`: "
+    "it says what else is "
     "needed",
     raises=FarmError,
 )
@@ -60,7 +61,7 @@ DIRECTORY_REPLACED = refusal(
     "path: a resync may empty it. Then create the mirror again with `--id {mirror_id}`",
 )
 REPLICA_DIRECTORY_REPLACED = DIRECTORY_REPLACED.variant(
-    text="it is not the directory that this node's copy was in ({now}; that one: {before})",
+    text="it is not the directory that this node's replica was in ({now}; that one: {before})",
     remedy="Mount the original, or move it back; files from a backup do not count. If it is lost, run `farmctl mirror "
     "remove {mirror} --force --json` here. If the mirror belongs to a module, it then starts over by itself. If "
     "not, create it again with its old --id (data.mirror in that answer), and start it",
@@ -97,12 +98,12 @@ MOUNT_IN_FOLDER = refusal(
 GUARD_MOUNT_GONE = refusal(
     "guard-mount-lost",
     "{path}",
-    "it no longer leads to this node's copy, so what programs write there is not replicated",
+    "it no longer leads to this node's replica, so what programs write there is not replicated",
     "Mount its file system again; if a folder above it was renamed, give that its old name again",
 )
 GUARD_MOUNT_HIDDEN = GUARD_MOUNT_GONE.variant(
     text="something else was mounted over {over}, so what programs write there is not replicated",
-    remedy="Stop those programs, save what they wrote, and run `umount {over}`. The copy below is unchanged",
+    remedy="Stop those programs, save what they wrote, and run `umount {over}`. The replica below is unchanged",
 )
 GUARD_MOUNT_MOVED = GUARD_MOUNT_GONE.variant(
     text="a folder above it was renamed, and it is at {now} now",
@@ -111,9 +112,9 @@ GUARD_MOUNT_MOVED = GUARD_MOUNT_GONE.variant(
 REMOVAL_LEAVES_MIXTURE = refusal(
     "removal-leaves-mixture",
     "mirror {mirror}",
-    "this copy is half-synced, so its files may be a mixture of old and new ones",
+    "this replica is half-synced, so its files may be a mixture of old and new ones",
     "Run `farmctl mirror start {mirror}`, and let a resync from the other node end. "
-    "{has_snapshot:?If that node is lost, `farmctl promote {mirror} --accept stale` then restores this copy's last "
+    "{has_snapshot:?If that node is lost, `farmctl promote {mirror} --accept stale` then restores this replica's last "
     "consistent state. }If you do not need these files, use --force",
 )
 IMAGE_NOT_FILLED = refusal(
@@ -172,7 +173,7 @@ DIRECTORIES_NOT_JOINED = DIRECTORY_NOT_MOUNTED.variant(
 IMAGE_NOT_MOUNTED = DIRECTORY_NOT_MOUNTED.variant(
     text="the file system in it cannot be mounted ({cause})",
     remedy="See the kernel's log. `e2fsck -fn` on {file} shows more and changes nothing; "
-    "that file is in this node's copy, whose path `farmctl mirror status` names",
+    "that file is in this node's replica, whose path `farmctl mirror status` names",
 )
 NO_LOOP_DEVICES = DIRECTORY_NOT_MOUNTED.variant(
     about="the image's loop device", text="it cannot be set up ({cause})", remedy="Run `modprobe loop`"

@@ -234,7 +234,7 @@ MIRROR_UNCHECKED = warning(
 MIRROR_WOULD_NOT_RESTART = warning(
     "mirror-would-not-restart", "mirror {mirror} would not start again: {subject}: {cause}", "{remedy}"
 )
-MIRROR_COVER_FAILED = error(
+MIRROR_GUARD_MOUNT_FAILED = error(
     "mirror-cover-failed",
     "mirror {mirror}: {trouble}; {why}",
     "Stop the programs that use it, then run `farmctl mirror cover`",
@@ -246,9 +246,9 @@ MIRROR_NOT_SERVING = error(
     "See `farmctl mirror status {mirror}` on both nodes",
     runbook="no-primary",
 )
-MIRROR_ONE_COPY = warning(
+MIRROR_ONE_REPLICA = warning(
     "mirror-one-copy",
-    "mirror {mirror} has only one current copy: {why}",
+    "mirror {mirror} has only one current replica: {why}",
     "See `farmctl mirror status {mirror}` on both nodes",
     runbook="resync-stuck",
 )

@@ -205,7 +205,7 @@ PEER_WITHOUT_MIRROR = IMAGE_WITHOUT_MIRROR.variant(
 )
 SERVICE_MISSING = VALUE_MISSING.variant(text="{module} needs the name of a systemd unit", remedy="Add --service UNIT")
 PEER_MISSING = VALUE_MISSING.variant(
-    text="{module} is for two servers", remedy="Add --with NODE, the server that has the other copy of {module}"
+    text="{module} is for two servers", remedy="Add --with NODE, the server that has the other replica of {module}"
 )
 IMAGE_MISSING = VALUE_MISSING.variant(
     text="{module} needs an image: {why}", remedy="Add its size, such as --image 200G"

@@ -71,7 +71,7 @@ MIRROR_DISKS_UNHEALTHY = MIRRORS_NOT_IN_SYNC.variant(
 MIRRORS_NOT_READY = MIRROR_DISKS_UNHEALTHY.variant(text="{mirrors:,}: not ready for a failover")
 RESYNC_HALTED = refusal("resync-halted", "resync of {mirror}", "{cause}", "Now {why}", raises=Unhealthy)
 RESYNC_LACKS_ROOM = RESYNC_HALTED.variant(
-    text="the other node's disk has no room for this copy",
+    text="the other node's disk has no room for this replica",
     remedy="Make room there, or remove files here. The resync then goes on by itself",
 )
 VERIFY_FOUND_DIFFERENCES = refusal(

@@ -173,7 +173,7 @@ TWO_VOTERS = ONE_VOTER.variant(
 )
 NO_TIEBREAKER = warning(
     "no-tiebreaker",
-    "the two servers have no third vote: if one server fails, the other server stops serving, too",
+    "the two servers have no tiebreaker: if one server fails, the other server stops serving, too",
     "Choose a store for that with `farmctl tiebreaker`, or let a third server join. Or set `gateway` and "
     '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
     runbook="tiebreaker",
@@ -187,22 +187,22 @@ NO_TIEBREAKER_WITHOUT_GATEWAY = NO_TIEBREAKER.variant(
 
 TIEBREAKER_DOWN = error(
     "tiebreaker-down",
-    "no third vote: if the other server fails now, this one stops serving, too. {cause}",
+    "no tiebreaker: if the other server fails now, this one stops serving, too. {cause}",
     "Fix that. While both servers run, you can also choose another store with `farmctl tiebreaker`",
     runbook="tiebreaker-down",
     action="third-vote",
 )
 TIEBREAKER_DOWN_ALONE = TIEBREAKER_DOWN.variant(
-    text="no third vote: alone, this server serves only while it writes to the store. {cause}"
+    text="no tiebreaker: alone, this server serves only while it writes to the store. {cause}"
 )
 
 TIEBREAKER_MOVING = warning(
     "tiebreaker-moving",
-    "the third vote is still the old store {store}",
+    "the tiebreaker is still the old store {store}",
     "Keep that store running. The change comes into force when both servers are in the farm, and have it",
     runbook="tiebreaker-down",
 )
-_UNCONFIRMED = "the third vote is moving to another store, and the other server has not confirmed that"
+_UNCONFIRMED = "the tiebreaker is moving to another store, and the other server has not confirmed that"
 TIEBREAKER_MOVING_UNCONFIRMED = TIEBREAKER_MOVING.variant(
     text=_UNCONFIRMED + ". Until then the store gives {me} no vote",
     remedy="This ends when both servers run with the same farm.toml. If it lasts, run `farmctl diff` on both",

@@ -56,13 +56,13 @@ CHANGE_NEEDS_NEW_AGENT = refusal(
 DIRECTORY_IS_ANOTHER = refusal(
     "change-finds-other-directory",
     "{path}",
-    "it is not the directory that this node's copy was in",
+    "it is not the directory that this node's replica was in",
     "Mount the original, or move it back",
 )
-LEAVING_COPY_IS_PRIMARY = refusal(
+LEAVING_REPLICA_IS_PRIMARY = refusal(
     "leaving-replica-is-primary",
     "mirror {mirror}",
-    "its copy here is primary",
+    "its replica here is primary",
     "Save its files, then see `farmctl status` on {nodes}",
     runbook="no-primary",
 )
@@ -80,7 +80,7 @@ IMAGE_CANNOT_SHRINK = MIRROR_SETTING_IS_FIXED.variant(text="its image has {size}
 NODES_REORDERED = refusal(
     "mirror-nodes-reordered",
     _MODULE,
-    "{stays} has another place in `nodes`, but the order says which copy is whose",
+    "{stays} has another place in `nodes`, but the order says which replica is whose",
     "Write them in this order: {nodes:,}",
 )
 BOTH_NODES_REPLACED = refusal(
@@ -92,7 +92,7 @@ BOTH_NODES_REPLACED = refusal(
 STANDBY_MOVE_NEEDS_PRIMARY = refusal(
     "standby-move-unsafe",
     _MODULE,
-    "only its standby can move, and {stays}, which would keep the only copy, is not its primary or does not answer",
+    "only its standby can move, and {stays}, which would keep the only replica, is not its primary or does not answer",
     "Run `farmctl module change {module} --with NODE` on its primary",
 )
 STANDBY_MAY_TAKE_OVER = STANDBY_MOVE_NEEDS_PRIMARY.variant(

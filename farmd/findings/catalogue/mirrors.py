@@ -8,7 +8,7 @@ _LOOK = "See `farmctl mirror status {mirror}`"
 
 MIRROR_STOPPED = warning(
     "mirror-stopped",
-    "mirror {mirror} is stopped on this node, so this copy gets no changes and cannot serve",
+    "mirror {mirror} is stopped on this node, so this replica gets no changes and cannot serve",
     "Run `farmctl mirror start {mirror}`",
     runbook="standalone-mirror",
 )
@@ -31,7 +31,7 @@ MIRROR_SILENT = error(
 
 SPLIT_BRAIN = error(
     "split-brain",
-    "mirror {mirror}: split brain, both copies may have changes",
+    "mirror {mirror}: split brain, both replicas may have changes",
     "Choose the side to give up. Only if that side is primary, run `farmctl mirror demote {mirror}` there. "
     "Then run `farmctl mirror resync {mirror} --give-up` there",
     runbook="split-brain",
@@ -40,7 +40,7 @@ SPLIT_BRAIN = error(
 MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the application runs.
     remedy="Choose the server whose changes you will lose: clients may still be writing there. "
     "Only if it is primary, run `farmctl module stop {mirror}` and `farmctl mirror demote {mirror}` there. "
-    "Back its data up from the path that `farmctl mirror status {mirror}` shows there as `copy here`. "
+    "Back its data up from the path that `farmctl mirror status {mirror}` shows there as `replica at`. "
     "Run `farmctl mirror resync {mirror} --give-up` there. "
     "If the server that you keep is not primary, run `farmctl promote {mirror} --accept stale` on it. "
     "If you stopped the module, run `farmctl module start {mirror}` where you stopped it"
@@ -72,7 +72,7 @@ MIRROR_TROUBLE = warning(
 )
 """Repeats what the agent has found. It takes the agent's code, if that sends one."""
 MIRROR_TROUBLE_ONE_REPLICA = MIRROR_TROUBLE.variant(
-    text="mirror {mirror} has only one current copy, so no failover is possible: {trouble}"
+    text="mirror {mirror} has only one current replica, so no failover is possible: {trouble}"
 )
 MIRROR_TROUBLE_SUSPENDED = MIRROR_TROUBLE.variant(
     severity=Severity.ERROR, text="mirror {mirror}: {why}. Also, {trouble}"
@@ -113,7 +113,7 @@ _VOTER_BOOTS_S = 30.0
 """A voter that boots or is upgraded sends heartbeats before its registers listen."""
 VOTER_UNREACHABLE = error(
     "voter-unreachable",
-    _MAY_STOP + "{me} does not reach TCP port {port} of {peer}, where {peer} votes on whose copy counts",
+    _MAY_STOP + "{me} does not reach TCP port {port} of {peer}, where {peer} votes on whose replica counts",
     "Open that port in the firewalls between {me} and {peer}. If it is open, see `journalctl -u {unit}` on {peer}",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
@@ -122,7 +122,7 @@ VOTER_UNREACHABLE = error(
 )
 VOTER_UNUSABLE = error(
     "voter-unusable",
-    _MAY_STOP + "{peer} cannot vote on whose copy counts: {cause}",
+    _MAY_STOP + "{peer} cannot vote on whose replica counts: {cause}",
     "Check the disk of {peer}, and see `journalctl -u {unit}` on {peer}. Switch no other server off until then",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,

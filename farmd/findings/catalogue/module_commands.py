@@ -51,7 +51,7 @@ SWITCHOVER_NOT_IN_SYNC = refusal(
     "switchover-not-in-sync",
     "module {module}",
     "{peer} still lacks some data",
-    "Wait until both copies are in sync",
+    "Wait until both replicas are in sync",
     runbook="switchover-refused",
 )
 SWITCHOVER_STANDBY_DRAINED = refusal(
@@ -77,7 +77,7 @@ SWITCHOVER_FIREWALL = refusal(
     runbook="switchover-refused",
 )
 SWITCHOVER_MIRROR_PORT = SWITCHOVER_FIREWALL.variant(
-    text="{peer} does not reach the mirror's port {place}, so only one copy would stay up to date",
+    text="{peer} does not reach the mirror's port {place}, so only one replica would stay up to date",
     remedy="The module stays here. Open that port in both servers' firewalls",
 )
 SWITCHOVER_CANNOT_START = refusal(
@@ -103,7 +103,7 @@ PROMOTION_WITHOUT_LEASE = refusal(
     "First do what `farmctl status` says about that",
     runbook="no-primary",
 )
-PROMOTION_WITHOUT_TIEBREAKER = PROMOTION_WITHOUT_LEASE.variant(text="its third vote cannot be asked: {cause}")
+PROMOTION_WITHOUT_TIEBREAKER = PROMOTION_WITHOUT_LEASE.variant(text="its tiebreaker cannot be asked: {cause}")
 PROMOTION_BESIDE_SILENT_PEER = PROMOTION_WITHOUT_LEASE.variant(
     text="{peer} does not answer this server, but it is in the farm and has the module's clients",
     remedy="Fix the network between the two servers, or switch {peer} off",
@@ -112,7 +112,7 @@ PEER_IS_PRIMARY = refusal(
     "peer-is-primary",
     "module {module}",
     "it runs on {peer}, and must not run on both servers",
-    "To move it here, wait until the copies are in sync, and run `farmctl switchover {module}` there. If they do not "
+    "To move it here, wait until the replicas are in sync, and run `farmctl switchover {module}` there. If they do not "
     "connect, open the mirror's port in the firewalls. Only to give up the data of {peer}, first run `farmctl --node "
     "{peer} module stop {module}`",
     runbook="no-primary",

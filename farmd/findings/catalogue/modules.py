@@ -123,7 +123,7 @@ STANDBY_TEST_FAILED = warning(
 )
 NO_AUTOMATIC_FAILOVER = warning(
     "no-automatic-failover",
-    "module {module} does not fail over by itself, as the two servers have no third vote",
+    "module {module} does not fail over by itself, as the two servers have no tiebreaker",
     "Choose a store for that with `farmctl tiebreaker`, or let a third server join",
     runbook="tiebreaker",
     action="third-vote",
@@ -174,7 +174,7 @@ SETTINGS_INVALID = error(
     "settings-invalid",
     "would not start again: {mistakes}",
     "Fix that file on the primary, before the application restarts or moves. "
-    "If the mistake is in `[settings]` of module.toml, fix it there and run `farmctl apply`",
+    "If the error is in `[settings]` of module.toml, fix it there and run `farmctl apply`",
     runbook="switchover-refused",
 )
 RESTART_AFTER_UPDATE = warning(

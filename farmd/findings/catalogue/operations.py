@@ -252,7 +252,7 @@ SWITCHOVER_CAME_BACK = refusal(
     "switchover-failed",
     "module {module}",
     "the swap to {peer} failed: {on_peer}",
-    "The module runs on {me}. See `farmctl status`, and swap again when both copies are in sync",
+    "The module runs on {me}. See `farmctl status`, and swap again when both replicas are in sync",
     raises=FarmError,
 )
 SWITCHOVER_DID_NOT_START = SWITCHOVER_CAME_BACK.variant(
@@ -272,7 +272,7 @@ SWITCHOVER_NOT_HEALTHY = SWITCHOVER_NOT_LEFT.variant(
     remedy="See `farmctl --node {peer} module show {module}`",
 )
 SWITCHOVER_NO_STANDBY_YET = SWITCHOVER_NOT_HEALTHY.variant(
-    text="it runs on {peer}, but this copy is not in sync after {within_s:g} s: {on_peer}; here {here}"
+    text="it runs on {peer}, but this replica is not in sync after {within_s:g} s: {on_peer}; here {here}"
 )
 DRILL_ENDED_BADLY = DRILL_FAILED.variant(
     about="the drill", text="{cause}", remedy="See `farmctl module events {module}`"

@@ -14,7 +14,7 @@ from farmd.findings.finding import refusal, warning
 
 
 class MustCompareAll(FarmError):
-    """A resync from the log cannot make the copies equal, so everything must be compared.
+    """A resync from the log cannot make the replicas equal, so everything must be compared.
 
     Either an activity log does not name all differences, or the resync cannot find, read or send what the log names.
     """
@@ -50,7 +50,7 @@ PEER_LACKS_FILES = LOG_SAYS_EVERYTHING.variant(
 PEER_LACKS_FILE = LOG_SAYS_EVERYTHING.variant(
     about="the activity log: {path}", text="the log says that the peer has this file, but the peer lacks it"
 )
-SOURCE_FILE_UNREADABLE = LOG_SAYS_EVERYTHING.variant(about="this node's copy", text="a file cannot be read")
+SOURCE_FILE_UNREADABLE = LOG_SAYS_EVERYTHING.variant(about="this node's replica", text="a file cannot be read")
 CHANGED_FILE_UNREADABLE = SOURCE_FILE_UNREADABLE.variant(text="a changed file or folder cannot be read")
 PATH_TOO_LONG = LOG_SAYS_EVERYTHING.variant(
     about="{path}...",
@@ -91,15 +91,15 @@ SOURCE_UNREADABLE = refusal(
     "resync-source-unreadable",
     "resync",
     "the primary's disk cannot read {names} ({cause}), the first is {path}",
-    "Do not remove them: the other node may have the only good copy, and `status` there names its path. "
-    "If they have not changed since the copies were in sync, copy them from there over those on the "
+    "Do not remove them: the other node may have the only good replica, and `status` there names its path. "
+    "If they have not changed since the replicas were in sync, copy them from there over those on the "
     "primary. Then run `farmctl mirror resync {mirror}` and `switchover` on the primary. Nothing is lost that way",
     runbook="disk-failed",
     raises=SourceUnreadable,
 )
 LOG_RESYNC_CANNOT_READ = RESYNC_INCOMPLETE.variant(
     about="the resync",
-    text="this node's copy cannot be read ({cause})",
+    text="this node's replica cannot be read ({cause})",
     remedy="See the kernel's log (`dmesg`)",
     raises=PeerError,
 )
@@ -111,8 +111,8 @@ PASS_CONNECTION_FAILED = PASS_FAILED.variant(raises=PeerError)
 PASS_WITHOUT_DIRECTORY = PASS_FAILED.variant(remedy="Name a directory", raises=BadRequest)
 PASS_FAILED_ON_PEER = PEER_FAILED.variant(about="{path}", remedy="{remedy}", raises=OtherEndFailed)
 VERIFY_FOUND_TOO_MUCH = VERIFY_INCONCLUSIVE.variant(
-    text="more than {count:,} names differed or could not be compared while both copies were in use",
-    remedy="Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which copy "
+    text="more than {count:,} names differed or could not be compared while both replicas were in use",
+    remedy="Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which replica "
     "is right: a resync overwrites the secondary's",
     raises=FarmError,
 )

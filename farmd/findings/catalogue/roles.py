@@ -12,18 +12,19 @@ ARBITER_IS_NEW = refusal(
     runbook="stale-replica",
 )
 ARBITER_IS_BEHIND = ARBITER_IS_NEW.variant(
-    text="this copy has generation {generation}, the arbiter only knows {registered}: its register was restored from "
+    text="this replica has generation {generation}, the arbiter only knows {registered}: "
+    "its register was restored from "
     "an older state, or belongs to another mirror",
-    remedy="Find out why. Only if this copy is the right one, promote this node",
+    remedy="Find out why. Only if this replica is the right one, promote this node",
 )
 ARBITER_REMEMBERS = ARBITER_IS_NEW.variant(
-    text="both copies are new or were given up, but the arbiter remembers generation {registered}",
+    text="both replicas are new or were given up, but the arbiter remembers generation {registered}",
     remedy="To keep all of this node's files, and overwrite those of {peer}, promote this node",
 )
 REPLICA_STALE = refusal(
     "replica-stale",
     "promote",
-    "this copy is stale: it has generation {generation}, the mirror's data is at {registered}, begun by node "
+    "this replica is stale: it has generation {generation}, the mirror's data is at {registered}, begun by node "
     "{holder}. Whatever was acknowledged since {generation} would be lost",
     "{remedy}",
     runbook="stale-replica",
@@ -31,14 +32,14 @@ REPLICA_STALE = refusal(
 REPLICA_RESTORED = refusal(
     "replica-restored",
     "promote",
-    "this copy was restored to an earlier moment. What {peer} has stored since then would be lost",
+    "this replica was restored to an earlier moment. What {peer} has stored since then would be lost",
     "{remedy}. {back}",
     runbook="restored-snapshot",
 )
 BLANK_PEER_MAY_HAVE_SERVED = refusal(
     "peer-may-have-served",
     "promote",
-    "{peer} was set up from scratch or gave up its copy, and may have served without this node before that",
+    "{peer} was set up from scratch or gave up its replica, and may have served without this node before that",
     "{remedy}",
     runbook="stale-replica",
 )
@@ -51,21 +52,22 @@ PEER_MAY_HAVE_SERVED = BLANK_PEER_MAY_HAVE_SERVED.variant(
 REPLICA_HALF_SYNCED = refusal(
     "replica-half-synced",
     "promote",
-    "this copy is half-synced: {why}, so its files may be a mixture of old and new{kept}",
+    "this replica is half-synced: {why}, so its files may be a mixture of old and new{kept}",
     "{remedy}",
     runbook="stale-replica",
 )
 PEER_HALF_SYNCED = REPLICA_HALF_SYNCED.variant(
-    text="the copy of {peer} is half-synced, so its files may be a mixture of old and new",
+    text="the replica of {peer} is half-synced, so its files may be a mixture of old and new",
     remedy="{remedy}. If they are missing or damaged, see the status of {peer}",
 )
 REPLICA_DIFFERS = refusal(
     "replica-failed-verify",
     "promote",
-    "the last verify found that this copy differs from that of {peer}, which was primary. Files here may be "
-    "damaged, and this copy may also be stale",
-    "farmd cannot know which copy is right: look at both. Promote the node with the right one, and run "
-    "`farmctl mirror resync {mirror}` there. Only if this copy is the right one, or {peer} is lost for good, promote "
+    "the last verify found that this replica differs from that of {peer}, which was primary. Files here may be "
+    "damaged, and this replica may also be stale",
+    "farmd cannot know which replica is right: look at both. Promote the node with the right one, and run "
+    "`farmctl mirror resync {mirror}` there. Only if this replica is the right one, or {peer} is lost for good, "
+    "promote "
     "this node",
     runbook="replicas-differ",
 )
@@ -79,28 +81,28 @@ PEER_HAS_UNMIRRORED_WRITES = refusal(
 BOTH_REPLICAS_NEW = refusal(
     "replica-is-new",
     "promote",
-    "nobody has said yet which server has the right files: both copies are new, or were given up",
+    "nobody has said yet which server has the right files: both replicas are new, or were given up",
     "Promote the server with the right files, which the other server then copies",
     runbook="no-primary",
 )
 REPLICA_IS_NEW = BOTH_REPLICAS_NEW.variant(
-    text="this copy is new or was given up, so its files do not count",
+    text="this replica is new or was given up, so its files do not count",
     remedy="If {peer} has the right files, promote it. Only if the files here are right, promote this node",
 )
 GIVEN_UP_HALF_SYNCED = REPLICA_HALF_SYNCED.variant(
-    text="this copy was half-synced when it was given up, so its files may be a mixture of old and new{kept}",
+    text="this replica was half-synced when it was given up, so its files may be a mixture of old and new{kept}",
     remedy="The files of {peer} may be whole: `status` there says how to keep them. Only if they are not, or {peer} is "
     "lost for good, promote this node",
 )
 PEER_HAS_DATA = BOTH_REPLICAS_NEW.variant(
-    text="this copy is new or was given up, and {peer} has the mirror's data",
+    text="this replica is new or was given up, and {peer} has the mirror's data",
     remedy="{first_step}. As primary it overwrites this node's files. To keep them and overwrite those of {peer} "
     "instead, first run `farmctl mirror resync {mirror} --give-up` on {peer}.",
 )
 MIRROR_HAS_CONTENT = refusal(
     "mirror-has-content",
     "promote",
-    "the mirror has content: this copy's generation is {generation}",
+    "the mirror has content: this replica's generation is {generation}",
     "Leave out `--accept first`: it is only for a new mirror.",
 )
 PEER_IS_PRIMARY = refusal("mirror-has-primary", "promote", "{peer} is primary", "{remedy}")

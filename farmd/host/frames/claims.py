@@ -60,9 +60,9 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
         extended += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
     programs = [(neighbour.ETH_P_ARP, arp), (neighbour.ETH_P_IPV6, discovery), (neighbour.ETH_P_IPV6, extended)]
     with ExitStack() as undo:
-        ears = [undo.enter_context(hear(interface, protocol, program)) for protocol, program in programs]
+        captures = [undo.enter_context(hear(interface, protocol, program)) for protocol, program in programs]
         undo.pop_all()
-    return ears
+    return captures
 
 
 def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
@@ -74,7 +74,7 @@ def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
 
 
 def heard(
-    ears: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
+    captures: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
 ) -> tuple[set[AddressClaim], set[AddressClaim]]:
     """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
 
@@ -82,7 +82,7 @@ def heard(
     include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
     """
     addresses = (*config.vips, *config.me.addresses)
-    found = {read_claim(frame, addresses) for ear in ears for frame in queued(ear, _AT_ONCE)}
+    found = {read_claim(frame, addresses) for capture in captures for frame in queued(capture, _AT_ONCE)}
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
     return {one for one in found if one and one[0] in config.shared_vips and one[1] != config.virtual_mac}, stolen
 

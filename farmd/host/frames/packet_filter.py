@@ -43,13 +43,13 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
     """A socket with the frames of one EtherType that `interface` gets and `program` accepts. Raises KernelError."""
     with ExitStack() as undo:
         try:
-            ear = undo.enter_context(PacketSocket())
-            attach(ear, program)
-            ear.bind((interface, protocol))
+            capture = undo.enter_context(PacketSocket())
+            attach(capture, program)
+            capture.bind((interface, protocol))
         except OSError as error:
             raise CANNOT_LISTEN_FOR_FRAMES.error(interface=interface, cause=reason(error)) from error
         undo.pop_all()
-    return ear
+    return capture
 
 
 def attach(receiver: socket.socket, program: Sequence[Instruction]) -> None:

@@ -4,8 +4,8 @@
 A switch that has seen one frame *from* the virtual MAC sends all frames *for* it to that port only, so clients reach no
 node. Therefore the farm has a spare address. Every second, each node sends a small frame to both addresses, from its
 own. A node that hears a peer only at the spare address knows that the usual one is lost. All nodes accept frames for
-both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so a stranger
-cannot forge them, and can replay one only until a farmd that has just started hears a newer one.
+both addresses, so they need not agree. The frames are sealed with the farm's hash key and numbered, so an
+unauthenticated client cannot forge them, and can replay one only until a farmd that has just started hears a newer one.
 
 The switch's port may be a node's own. That node still hears everybody at the usual address. So a node that has lost
 the usual address says so in its frames, and the nodes that hear this move, too.

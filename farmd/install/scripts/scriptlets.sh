@@ -45,7 +45,7 @@ configure() {
     has_systemd || return 0
     # It reads how long a shutdown may wait.
     systemctl kill --signal=HUP systemd-logind.service 2>/dev/null || true
-    # A removal has deleted /run/farmd, and has uncovered the mirrors' directories. No agent covers those of a stopped mirror.
+    # A removal has deleted /run/farmd, and has exposed the mirrors' directories. No agent guards those of a stopped mirror.
     if [ ! -e /run/farmd ] && [ -d /var/lib/farmd/mirrors ]; then
         farmctl mirror cover || true
     fi
@@ -84,7 +84,7 @@ before_removal() {
     if [ -e /etc/farmd/farm.toml ]; then
         farmd --purge || echo "farmd: virtual IPs may still be on this server: look at 'ip address show lo'" >&2
     fi
-    # `after_removal` takes the mirrors' covers away, and can no longer read their records.
+    # `after_removal` takes the mirrors' guard mounts away, and can no longer read their records.
     mirrors warn
     drop_bytecode
 }

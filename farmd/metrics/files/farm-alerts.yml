@@ -246,8 +246,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A mirror has only one good copy.
-          description: Mirror {{ $labels.mirror }} on {{ $labels.node }} is not in sync. If the server with the good copy fails now, data is lost.
+          summary: A mirror has only one good replica.
+          description: Mirror {{ $labels.mirror }} on {{ $labels.node }} is not in sync. If the server with the good replica fails now, data is lost.
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/resync-stuck.html'
 
       - alert: FarmModuleNotServed

@@ -2,7 +2,7 @@
 """The activity log: where the secondary may lack changes of the primary. Pure logic, without files and clocks.
 
 Events of the data path go in, lines for the journal (the log's file) come out. The invariant: **after any crash, the
-durable lines of the journal name everything that may differ between the two copies.** So the data path holds each
+durable lines of the journal name everything that may differ between the two replicas.** So the data path holds each
 change back until the event that reports it is durable (`cext/mirror/dirty.c`).
 
 - A change waits for its *coarse* event, which makes an extent *hot*, as in DRBD's activity log. After a crash nobody
@@ -14,7 +14,7 @@ change back until the event that reports it is durable (`cext/mirror/dirty.c`).
   A *checkpoint* syncs both disks while the peer is attached. A resync works in *rounds*: each sends what the log names
   when the round begins.
 - If the log has too many extents (`Bounds`), it replaces them by one line that says "everything". The next resync then
-  compares all of both copies.
+  compares all of both replicas.
 """
 
 from __future__ import annotations
@@ -189,7 +189,7 @@ class ActivityLog:
         self._not_in_journal.add(extent)
 
     def mark_everything(self) -> None:
-        """Forget all extents and say "everything" instead: the next resync must compare all of both copies."""
+        """Forget all extents and say "everything" instead: the next resync must compare all of both replicas."""
         self._everything = self._number
         self._forget_extents()
         self.wants_dump = True
@@ -197,7 +197,7 @@ class ActivityLog:
     # ---- the peer ----
 
     def attached(self) -> None:
-        """The peer was attached: both copies are equal, and every later change goes to both nodes."""
+        """The peer was attached: both replicas are equal, and every later change goes to both nodes."""
         self._paired = True
 
     def peer_lost(self) -> None:

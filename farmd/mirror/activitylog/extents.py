@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Extents: the parts of a directory tree in which the two copies of a mirror may differ.
+"""Extents: the parts of a directory tree in which the two replicas of a mirror may differ.
 
 The activity log keeps one entry for each extent, as DRBD's does. But DRBD's extents are parts of a disk, and these are
 parts of files, or names in a directory: see `ExtentKind`.
@@ -64,7 +64,7 @@ NameInFolder = tuple[bytes, bytes]
 
 
 class Mark(NamedTuple):
-    """A line of the journal: the copies may differ in the blocks `mask` of `extent`.
+    """A line of the journal: the replicas may differ in the blocks `mask` of `extent`.
 
     It replaces the extent's earlier mark. With `compare` it is a *coarse* mark: which blocks differ is not known, so a
     resync compares them all. Without, it is a *fine* mark. A fine mark with an empty `mask` removes the extent.
@@ -112,7 +112,7 @@ def touched(handle: bytes, offset: int, length: int) -> dict[Extent, int]:
 
 @dataclass(slots=True)
 class Bitmap:
-    """Where the copies may differ: the result of all lines of the journal, applied in order."""
+    """Where the replicas may differ: the result of all lines of the journal, applied in order."""
 
     marks: dict[Extent, Mark] = field(default_factory=dict)
     everything: bool = False

@@ -26,27 +26,28 @@ from farmd.findings.catalogue.directories import (
     MOUNT_POINT_EMPTY,
     NESTED_SUBVOLUME,
 )
-from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, read_record
+from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.filesystem import compose
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.mirror.datapath.kernel_mounts import COVER, abort, layers, top, unmount_fuse
+from farmd.mirror.datapath.kernel_mounts import GUARD_MOUNT, abort, layers, top, unmount_fuse
 from farmd.mirror.datapath.mount_places import fuse_point
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, read_record
 from farmd.trees import beneath
 
 UNWATCHED = "unwatched"
-"""A file of this name in the mirror's folder says that the server has run without an agent that watches the covers.
+"""A file of this name in the mirror's folder says that the server has run without an agent that watches the guard
+mounts.
 
 `farm-cover.service` makes the file at boot. So does an agent that ends outside a shutdown while its mirror is still
-wanted (WANTED); a killed agent cannot. The next agent checks the covers, and removes the file.
+wanted (WANTED); a killed agent cannot. The next agent checks the guard mounts, and removes the file.
 """
 
 
 def lock(path: Path, wait_s: float = 10.0) -> int:
     """Take the lock of the agent and its children, and return its descriptor.
 
-    The children inherit the lock. So when this returns, no process of an earlier run can still change the copy. Raises
-    Refused after `wait_s` seconds, and NotFound if the mirror was removed in that time.
+    The children inherit the lock. So when this returns, no process of an earlier run can still change the replica.
+    Raises Refused after `wait_s` seconds, and NotFound if the mirror was removed in that time.
     """
     fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     end = time.monotonic() + wait_s
@@ -75,27 +76,27 @@ def is_running(folder: Path) -> bool:
     return False
 
 
-def flag_uncovered_copies(state: Path, *, at_boot: bool) -> None:
-    """Before covering: set MUST_COMPARE_ALL for each mirror in `state` whose copy programs could have written to.
+def flag_unguarded_replicas(state: Path, *, at_boot: bool) -> None:
+    """Before guarding: set MUST_COMPARE_ALL for each mirror in `state` whose replica programs could have written to.
 
-    Otherwise: 1. somebody unmounts the cover of a stopped mirror, and a program writes there; 2. the directory is
-    covered again; 3. the next start finds a cover, and trusts the activity log, which does not name those writes.
-    At boot no directory has a cover yet, so a missing cover proves nothing. Then only two kinds of mirror get the
-    flag: those that were stopped (they lack the file WANTED), and those that have the file UNWATCHED. The
+    Otherwise: 1. somebody unmounts the guard mount of a stopped mirror, and a program writes there; 2. the directory is
+    guarded again; 3. the next start finds a guard mount, and trusts the activity log, which does not name those writes.
+    At boot no directory has a guard mount yet, so a missing guard mount proves nothing. Then only two kinds of mirror
+    get the flag: those that were stopped (they lack the file WANTED), and those that have the file UNWATCHED. The
     others get the file UNWATCHED now.
-    `systemctl restart farm-cover` sets `at_boot`, too. So `at_boot` is ignored for a mirror that has had a cover
+    `systemctl restart farm-cover` sets `at_boot`, too. So `at_boot` is ignored for a mirror that has had a guard mount
     since the server booted.
     """
     for record in state.glob("*/record"):
         folder = record.parent
         was_watched = (folder / reader.WANTED).exists() and not (folder / UNWATCHED).exists()
-        if at_boot and was_watched and not covers.had_cover(folder):
+        if at_boot and was_watched and not guard_mounts.had_guard_mount(folder):
             set_watched(folder, is_watched=False)
             continue
-        with contextlib.suppress(FarmError, OSError):  # `cover_all` or the agent's start reports such a fault.
+        with contextlib.suppress(FarmError, OSError):  # `guard_all` or the agent's start reports such a fault.
             found = read_record(record)
-            if not (found and found.is_blank) and covers.uncovered(config := reader.load_or_recall(folder)):
-                covers.note_unmounted_covers(config, folder)
+            if not (found and found.is_blank) and guard_mounts.unguarded(config := reader.load_or_recall(folder)):
+                guard_mounts.note_unmounted_guard_mounts(config, folder)
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
 
@@ -109,50 +110,51 @@ def set_watched(folder: Path, *, is_watched: bool) -> None:
         sync_folder(folder)
 
 
-def cover_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
-    """Cover the directories of all mirrors that have a folder in `state`. Yields each path, and the error if it failed.
+def guard_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
+    """Guard the directories of all mirrors that have a folder in `state`. Yields each path, and the error if it failed.
 
-    A mirror without a record was never started: programs still use its directories, so these are not covered.
+    A mirror without a record was never started: programs still use its directories, so these are not guarded.
     """
     for folder in sorted(path.parent for path in state.glob("*/record")):
         try:
-            if is_running(folder) and not covers.uncovered(config := reader.load_or_recall(folder)):
+            if is_running(folder) and not guard_mounts.unguarded(config := reader.load_or_recall(folder)):
                 yield from ((each.path, None) for each in config.directories)
                 continue
             with scoped(lock(folder / "lock")):
-                yield from _cover_mirror(folder)
+                yield from _guard_mirror(folder)
         except (FarmError, OSError) as error:
             yield str(folder), error
 
 
-def _cover_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
-    """Cover one mirror's directories. If that fails, set the flag BYPASSED: programs can write to the copy unseen."""
+def _guard_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
+    """Guard one mirror's directories. If that fails, set the flag BYPASSED: programs can write to the replica
+    unseen."""
     try:
         config = reader.load_or_recall(folder)
     except FarmError:
-        covers.note_bypass(folder)
+        guard_mounts.note_bypass(folder)
         raise
     for each in config.directories:
         try:
-            covers.cover(replace(config, directories=(each,)), folder)
+            guard_mounts.guard(replace(config, directories=(each,)), folder)
         except FarmError as error:
-            covers.note_bypass(folder, each.path)
+            guard_mounts.note_bypass(folder, each.path)
             yield each.path, error
         else:
             yield each.path, None
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:
-    """Unmount the FUSE mounts of earlier data paths. Covers stay. The caller must hold the agent's lock."""
+    """Unmount the FUSE mounts of earlier data paths. Guard mounts stay. The caller must hold the agent's lock."""
     # The kernel does not abort a killed data path's FUSE connection while one of its threads waits for the disk.
     abort(point := fuse_point(folder))
-    moved = [place for path in config.paths for place in covers.places_of_cover(path) if place != path]
+    moved = [place for path in config.paths for place in guard_mounts.places_of_guard_mount(path) if place != path]
     for path in (*config.paths, *moved, point):
         unmount_fuse(path)
 
 
 def open_root(config: MirrorConfig, folder: Path) -> int:
-    """Cover the directories and open the backing directory, or one root over several of them (`cext/mirror/compose.c`).
+    """Guard the directories and open the backing directory, or one root over several of them (`cext/mirror/compose.c`).
 
     Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
     """
@@ -160,12 +162,12 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
         raise clash
     for each in config.directories:
         os.close(_open(Path(each.path), config))
-    covers.cover(config, folder)
+    guard_mounts.guard(config, folder)
     refuse_if_disk_missing(config)
-    covers.open_copies(config, folder)
-    covers.refuse_if_inside(config, folder)
+    guard_mounts.open_replicas(config, folder)
+    guard_mounts.refuse_if_inside(config, folder)
     with contextlib.ExitStack() as stack:
-        places = (covers.backing(folder, each) for each in config.directories)
+        places = (guard_mounts.backing(folder, each) for each in config.directories)
         opened = [stack.enter_context(scoped(_open(place, config))) for place in places]
         fuse_point(folder).mkdir(mode=0o700, exist_ok=True)
         return compose([each.name for each in config.directories], opened) if config.several else os.dup(opened[0])
@@ -193,16 +195,16 @@ def _open(path: Path, config: MirrorConfig) -> int:
 def refuse_if_disk_missing(config: MirrorConfig) -> None:
     """Raise Refused if a directory was a mount point when the mirror was created, and nothing is mounted there now.
 
-    Without this check: 1. the empty directory below counts as this node's copy; 2. a resync deletes the peer's files to
-    match.
+    Without this check: 1. the empty directory below counts as this node's replica; 2. a resync deletes the peer's files
+    to match.
     """
     for each in config.directories:
-        if each.own_mount and all(mount.source == COVER for mount in layers(Path(each.path))):
+        if each.own_mount and all(mount.source == GUARD_MOUNT for mount in layers(Path(each.path))):
             raise MOUNT_POINT_EMPTY.error(path=each.path)
 
 
 def refuse_subvolumes(config: MirrorConfig) -> None:
-    """Before this node holds a copy: raise Refused if a subvolume of Btrfs lies below a directory.
+    """Before this node holds a replica: raise Refused if a subvolume of Btrfs lies below a directory.
 
     A subvolume repeats the inode numbers of other files, so the data path does not enter it. Later no check is needed:
     nobody can make a subvolume through the mounted mirror.

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks that a replicated directory is still the one that the node's record describes.
 
-Without this check: 1. Somebody replaces the disk or recreates the directory, and the record still says that the copy
+Without this check: 1. Somebody replaces the disk or recreates the directory, and the record still says that the replica
 is consistent. 2. The node is promoted with the empty directory, and the peer deletes its files to match. So the agent
 remembers each directory's inode number and time of birth. The file system sets both, and nobody can change them. They
 survive reboots and renames. A directory that was restored from a backup has a new identity.
@@ -46,15 +46,15 @@ class DirectoryIdentity:
     """
 
 
-def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> None:
+def check(folder: Path, directories: Mapping[str, int], *, holds_replica: bool) -> None:
     """Compare `directories` (descriptors by path) with the identities that `folder` remembers, and remember new ones.
 
-    `holds_copy`: the directories already hold a copy of the mirror, according to the node's record. Raises Refused if a
-    directory was replaced since then, and FarmError if the remembered identities cannot be read.
+    `holds_replica`: the directories already hold a replica of the mirror, according to the node's record. Raises
+    Refused if a directory was replaced since then, and FarmError if the remembered identities cannot be read.
     """
     path = folder / FILE
     found = [identity(fd) for fd in directories.values()]
-    known = _read(path) if holds_copy else []
+    known = _read(path) if holds_replica else []
     for directory, now, before in zip(directories, found, known, strict=False):
         if not _is_same(now, before):
             raise REPLICA_DIRECTORY_REPLACED.error(
@@ -65,7 +65,7 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_copy: bool) -> 
 
 
 def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[str, int]) -> None:
-    """Before this node holds a copy: raise Refused if a directory is not the one that `mirror create` has found.
+    """Before this node holds a replica: raise Refused if a directory is not the one that `mirror create` has found.
 
     Without this check: 1. A user who owns the parent directory renames another directory in it, which belongs to root,
     to the replicated directory's name. 2. The first resync deletes root's files, which that user could not delete.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A *flag* is a warning about a node's copy. It must outlast a restart, even if the disk is full when it is set.
+"""A *flag* is a warning about a node's replica. It must outlast a restart, even if the disk is full when it is set.
 
 The agent makes each flag file at its start, one block long. After that it is only overwritten, which needs
 neither a new inode nor a new block. Exactly one content means that the flag is clear. So a flag counts as set if its

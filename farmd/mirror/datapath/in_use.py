@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds what holds files of a directory: programs, loop devices, swap files, overlays and other mounts.
 
-A cover blocks only what is opened by the directory's path after the cover was mounted. What this module finds may be
-able to write in spite of a cover.
+A guard mount blocks only what is opened by the directory's path after the guard mount was mounted. What this module
+finds may be able to write in spite of a guard mount.
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ _KCMP, _KCMP_FILES = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1)
 _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d*) ", re.MULTILINE)
 
 
-def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -> list[str]:
+def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = None) -> list[str]:
     """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
 
     `ignored`: a part of a path, such as `mount_places.BACKING`. Paths with it are the mirror's own, and do not count.
 
-    `path_under_cover`: another path to the backing directory, if `directory` is covered. Giving it has two more
+    `path_under_guard_mount`: another path to the backing directory, if `directory` is guarded. Giving it has two more
     effects. This process and its children are left out, because the caller is then the agent. And writable mounts that
-    show the directory at another place are reported, because no cover lies over them.
+    show the directory at another place are reported, because no guard mount lies over them.
     """
-    real = path_under_cover or directory
-    device, own, table = _device_of(real), _own_processes() if path_under_cover else set(), MountTable()
+    real = path_under_guard_mount or directory
+    device, own, table = _device_of(real), _own_processes() if path_under_guard_mount else set(), MountTable()
     processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
     prefix = os.path.join(directory, "")
     files_at_tails = cache(partial(_files_at_tails, real=str(real.resolve())))  # Most processes map the same libraries.
@@ -51,7 +51,9 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
         target = os.readlink(link)
         if f"{target}/".startswith(prefix):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
-            return path_under_cover is None or os.path.samefile(link, path_under_cover / target[len(prefix) :])
+            return path_under_guard_mount is None or os.path.samefile(
+                link, path_under_guard_mount / target[len(prefix) :]
+            )
         if _contains(target, ignored):
             return False
         status = os.stat(link)
@@ -68,7 +70,7 @@ def users(directory: Path, ignored: str, path_under_cover: Path | None = None) -
         below = inside(path)
         if below is not None and os.path.lexists(real / below) and not (root and _has_other_upper(root, real / below)):
             found.append(name)
-    if path_under_cover:
+    if path_under_guard_mount:
         found += _other_writable_mounts(tables, directory, home, ignored)
     return list(dict.fromkeys(found))[:_MOST_NAMED]
 

@@ -31,8 +31,8 @@ from farmd.findings.catalogue.directories import DIRECTORY_NOT_MOUNTED
 
 FUSE_TYPE = "fuse.farmd-mirror"
 """The file system type (`Mount.kind`) of a mirror's FUSE mount."""
-COVER = "farmd-cover"
-"""A mount with this source is a cover."""
+GUARD_MOUNT = "farmd-cover"
+"""A mount with this source is a guard mount."""
 _FORCE, _DETACH, _EXPIRE, _NOFOLLOW = 1, 2, 4, 8
 _READ_ONLY, _NOSUID, _NODEV, _NOEXEC, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 2, 4, 8, 32, 4096, 1 << 14, 1 << 18
 _SHARED = 1 << 20
@@ -120,8 +120,9 @@ def mounted_in(folder: Path) -> list[Path]:
 
 
 def restrictions_at(directory: Path) -> int:
-    """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below covers and mirrors."""
-    way = [each for each in MountTable().way_to(directory) if each.mount.source != COVER]
+    """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below guard mounts and
+    mirrors."""
+    way = [each for each in MountTable().way_to(directory) if each.mount.source != GUARD_MOUNT]
     return next((each.restrictions for each in reversed(way) if each.mount.kind != FUSE_TYPE), 0)
 
 
@@ -164,7 +165,7 @@ def _detached(source: Path, flags: int) -> Iterator[int]:
 def without_links(directory: Path) -> Iterator[Path]:
     """A path to `directory` below which the kernel follows no symbolic link, also for child processes. Raises OSError.
 
-    A user's process may still have a folder of a covered copy open. That process could put a link in the place of a
+    A user's process may still have a folder of a guarded replica open. That process could put a link in the place of a
     folder while root copies files into that folder.
     """
     with _detached(directory, _NO_LINKS) as fd:

@@ -2,7 +2,7 @@
 """Checks the mirrors when farmd is removed from a server: `python -m farmd.mirror.datapath.leftbehind STEP STATE`.
 
 STATE is the folder of this server's mirrors. `before_removal` first runs the STEP `object`, which prints objections to
-the removal. When the mirrors have stopped, it runs `warn`, which warns about the copies that stay on this server.
+the removal. When the mirrors have stopped, it runs `warn`, which warns about the replicas that stay on this server.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.config.mirror.reader import load_or_recall
-from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copy_state import check_removal
+from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.directories import is_running
+from farmd.mirror.datapath.replica_state import check_removal
 
 
 def _object(folders: list[Path]) -> None:
@@ -26,8 +26,8 @@ def _object(folders: list[Path]) -> None:
     for folder in folders:
         with suppress(FarmError, OSError):  # People must be able to remove a farmd that is broken.
             config = load_or_recall(folder)
-            hidden = set(config.paths) - set(covers.uncovered(config))
-            is_mounted = not all(map(covers.is_covered, hidden))
+            hidden = set(config.paths) - set(guard_mounts.unguarded(config))
+            is_mounted = not all(map(guard_mounts.is_guarded, hidden))
             if is_mounted and is_running(folder) and not config.has_module(folder):
                 sys.stdout.write(
                     f"farmd is not removed: this server is the primary of mirror {config.name}. Stop the programs "
@@ -37,20 +37,22 @@ def _object(folders: list[Path]) -> None:
 
 
 def _warn(folders: list[Path]) -> None:
-    """Write to standard error what `farmctl mirror remove --force` would say of each copy, and flag it as BYPASSED.
+    """Write to standard error what `farmctl mirror remove --force` would say of each replica, and flag it as BYPASSED.
 
-    Without its cover a half-synced copy looks like good data. Without the flag: 1. a database commits to the uncovered
-    copy; 2. farmd is installed again, and says that either node may be promoted.
+    Without its guard mount a half-synced replica looks like good data. Without the flag: 1. a database commits to the
+    unguarded replica; 2. farmd is installed again, and says that either node may be promoted.
     """
     for folder in folders:
-        covers.note_bypass(folder)
+        guard_mounts.note_bypass(folder)
         try:
             config = load_or_recall(folder)
             if warnings := check_removal(config, folder, force=True):
                 paths = ", ".join(map(str, config.paths))
                 sys.stderr.write(f"farmd: mirror {folder.name} no longer hides {paths} from programs{warnings}\n")
         except (FarmError, OSError) as error:
-            sys.stderr.write(f"farmd: the copy of mirror {folder.name} may be half-synced: {reason_and_file(error)}\n")
+            sys.stderr.write(
+                f"farmd: the replica of mirror {folder.name} may be half-synced: {reason_and_file(error)}\n"
+            )
 
 
 if __name__ == "__main__":

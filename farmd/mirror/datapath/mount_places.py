@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Where a mirror's processes mount users' data for themselves.
 
-    MOUNTS/apart/backing   the backing directory: see `covers`
+    MOUNTS/apart/backing   the backing directory: see `guard_mounts`
     MOUNTS/mount           a primary's FUSE file system. Bind mounts show it at the directories' paths
 
 MOUNTS is a folder below /run. In the mirror's own folder, `rm -r` of farmd's state would delete the data, and on a
-primary both copies.
+primary both replicas.
 """
 
 from __future__ import annotations

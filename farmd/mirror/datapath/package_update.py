@@ -17,7 +17,7 @@ from pathlib import Path
 from farmd.base import libc
 from farmd.base.clock import boot_id
 from farmd.base.files.mount_table import MountTable
-from farmd.mirror.datapath.kernel_mounts import COVER, bind, unmount_all
+from farmd.mirror.datapath.kernel_mounts import GUARD_MOUNT, bind, unmount_all
 
 _MARK = "package-update"
 _NOSUID_NODEV = 2 | 4
@@ -53,14 +53,14 @@ def _identity(pid: int) -> str:
 def is_scratch(path: Path) -> bool:
     """Whether programs see a scratch directory at `path`. A guard mount shows only a folder of its tmpfs."""
     uppermost = MountTable().layers(path)[-1:]
-    return any(each.mount.source == COVER and each.root == Path("/") and each.is_writable for each in uppermost)
+    return any(each.mount.source == GUARD_MOUNT and each.root == Path("/") and each.is_writable for each in uppermost)
 
 
 def mount_scratch(folder: Path, path: Path) -> None:
     """Put an empty scratch directory over the guard mount at `path`. Raises OSError."""
     staged = folder / "scratch"
     staged.mkdir(mode=0o700, exist_ok=True)
-    libc.call("mount", COVER.encode(), os.fsencode(staged), b"tmpfs", _NOSUID_NODEV, b"mode=0755")
+    libc.call("mount", GUARD_MOUNT.encode(), os.fsencode(staged), b"tmpfs", _NOSUID_NODEV, b"mode=0755")
     try:
         bind(staged, path)
     finally:

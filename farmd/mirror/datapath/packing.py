@@ -99,7 +99,8 @@ def unpack(backing: Path, folder: Path) -> None:
 
 
 def refuse_half_removed(folder: Path) -> None:
-    """Raise Refused if a removal has begun to unpack the image. The node's record no longer describes the copy then."""
+    """Raise Refused if a removal has begun to unpack the image. The node's record no longer describes the replica
+    then."""
     if (folder / UNPACKING).exists():
         raise REMOVAL_INTERRUPTED.error(mirror=folder.name)
 

@@ -21,12 +21,12 @@ from farmd.base.files.durable import sync_folder
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, STARTED_WITH, MirrorConfig, load
 from farmd.findings.catalogue.directories import MOUNT_IN_FOLDER
-from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, retired_snapshot
-from farmd.mirror.datapath.covers import backing, open_copies, refuse_if_cover_moved, uncover
 from farmd.mirror.datapath.directories import clear, lock
+from farmd.mirror.datapath.guard_mounts import backing, open_replicas, refuse_if_guard_mount_moved, unguard
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
+from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, retired_snapshot
 
 KEEPS_IMAGE = "keeps-image: "
 """If the files are still in the image, this code and the cause are the last line that this process prints."""
@@ -40,24 +40,25 @@ def remove(folder: Path) -> bool:
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
         for each in config.directories:
-            refuse_if_cover_moved(folder, each)  # A moved cover would go on hiding the files forever.
+            refuse_if_guard_mount_moved(folder, each)  # A moved guard mount would go on hiding the files forever.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
             has_files = _try_to_unpack(config, folder)
-        uncover(config, folder)
+        unguard(config, folder)
         for each in config.directories:
-            with suppress(OSError):  # Most copies have no snapshot.
+            with suppress(OSError):  # Most replicas have no snapshot.
                 beside(each, SNAPSHOT).rename(retired_snapshot(each, folder))
         delete(folder)
     return has_files
 
 
 def _try_to_unpack(config: MirrorConfig, folder: Path) -> bool:
-    """Unpack the image below its cover. If that fails the image stays: a damaged copy must be removable, too."""
+    """Unpack the image below its guard mount. If that fails the image stays: a damaged replica must be removable,
+    too."""
     try:
-        open_copies(config, folder)
+        open_replicas(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
     except (FarmError, OSError) as error:
         sys.stderr.write(f"{KEEPS_IMAGE}{reason_and_file(error)}\n")

@@ -18,8 +18,8 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc import LineServer
 from farmd.config.mirror.reader import SOCKET, WANTED, load
-from farmd.mirror.datapath.covers import close_copies_on_failure
 from farmd.mirror.datapath.directories import set_watched
+from farmd.mirror.datapath.guard_mounts import close_replicas_on_failure
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.arbitration.addresses import AddressMonitor
 from farmd.mirror.node.calls import REQUEST_S, AgentCalls
@@ -38,7 +38,7 @@ async def _run(folder: Path) -> None:
     config = load(folder)
     wall_offset_ns = core_settings(config).wall_offset_ns
     agent = Agent(config, folder, AgentFiles(config, folder))
-    with close_copies_on_failure(folder):
+    with close_replicas_on_failure(folder):
         # Prepare before the socket opens: farmd shows an agent's last error only if that agent has never answered.
         agent.prepare()
     running = asyncio.create_task(agent.run())
@@ -59,8 +59,9 @@ async def _run(folder: Path) -> None:
     await server.close()
     shutdown.keep_last_events(folder, server.missed)
     if os.path.exists(folder / WANTED) and shutdown.server_stays_up():  # noqa: ASYNC240 - the agent ends
-        # The server runs on, and no agent would notice if somebody removed a cover and wrote to the copy. Note that on
-        # disk: if the server reboots before another agent has checked the covers, the next resync compares everything.
+        # The server runs on, and no agent would notice if somebody removed a guard mount and wrote to the replica. Note
+        # that on disk: if the server reboots before another agent has checked the guard mounts, the next resync
+        # compares everything.
         set_watched(folder, is_watched=False)
     await running
     absence.note_stop(folder, wall_offset_ns)

@@ -9,7 +9,7 @@ The core (`farmd.mirror.protocol.core`) decides and does no I/O. `Agent._step` t
 the core, and carries out its commands: no two events are handled at once, and a command begins when the one before it
 has ended. The loop does not wait for long work (a resync, a claim, a checkpoint). Such work runs as a task, and puts an
 event into the queue when it ends. But the loop does wait for other commands, such as a write of the record, a mount, a
-child's end, and the sync of the copy at the start. For a snapshot it waits a limited time.
+child's end, and the sync of the replica at the start. For a snapshot it waits a limited time.
 
 If the peer is lost, all tasks for that connection end before the core hears of it. So no late result of the old
 connection is taken for a result of the next connection.
@@ -36,7 +36,7 @@ from farmd.findings.catalogue.agent import AGENT_STOPPED, ARBITER_FAILED, COMMAN
 from farmd.findings.catalogue.resync import SourceUnreadable
 from farmd.findings.finding import Finding, FindingKind
 from farmd.mirror.connection.peer import MirrorPeer
-from farmd.mirror.datapath import covers, package_update
+from farmd.mirror.datapath import guard_mounts, package_update
 from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.arbitration.questions import ArbiterQuestions
 from farmd.mirror.node.arbitration.readiness import FailoverCheck
@@ -45,7 +45,7 @@ from farmd.mirror.node.local.child import SpareChild
 from farmd.mirror.node.local.files import AgentFiles, core_settings
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
-from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.node.monitors.programs import who_is_cut_off
@@ -90,8 +90,9 @@ class Agent:
         self._queue: asyncio.Queue[on.MirrorInput] = asyncio.Queue()
         self.post = self._queue.put_nowait
         self._urgent: on.MirrorInput | None = None
-        """The event CopyIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
-        Otherwise a request to promote could come first, and the core would refuse an unchanged copy as half-synced."""
+        """The event ReplicaIsIntact that StopReceiving may cause. The core gets it before the events in the queue.
+        Otherwise a request to promote could come first, and the core would refuse an unchanged replica as
+        half-synced."""
         self._requests: dict[int, tuple[MirrorRequest, asyncio.Future[None]]] = {}
         """By `id(request)`: the request, and the future on which the caller of `submit` waits."""
         self._tasks = Tasks(self._task_failed)
@@ -110,9 +111,9 @@ class Agent:
         self._primary_monitor = PrimaryMonitor(self)
         self.questions = ArbiterQuestions(self)
         self.arbiter = arbiters.make(config, folder, keys)
-        self.snapshot = CopySnapshot(folder, config)
+        self.snapshot = ReplicaSnapshot(folder, config)
         lost = MirrorEventType.SNAPSHOT_LOST
-        self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this copy: {why}", {}))
+        self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this replica: {why}", {}))
         self.own_files = OwnFiles(config, folder, files.record.record)
         self.own_files.on_set_aside = self._emit_set_aside
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
@@ -121,7 +122,7 @@ class Agent:
         self.secondary = SecondarySide(config, files, self._spare.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
-        self.resync.last_verify.on_finding = lambda is_disputed: self.post(on.CopiesDisputed(is_disputed))
+        self.resync.last_verify.on_finding = lambda is_disputed: self.post(on.ReplicasDisputed(is_disputed))
         self.throttle = Throttle(config, self.primary.stats, self.resync)
         self.comparisons = Comparisons(
             self.resync, self.primary, self.post, self._connection_tasks, self.submit, self._epoch
@@ -157,7 +158,7 @@ class Agent:
             self._connection_tasks.cancel()
             await self._spare.end()
             self.files.record.close()
-            covers.close_copies(self.folder)
+            guard_mounts.close_replicas(self.folder)
         stopped = AGENT_STOPPED.error()
         for request, _ in self._requests.values():
             self._answer_request(
@@ -179,7 +180,7 @@ class Agent:
             # Send the peer now what the last verify found. A resync would do so, but the finding may prevent a resync.
             if self.core.phase is MirrorPhase.PRIMARY:
                 self.resync.last_verify.remind_peer()
-        if isinstance(event, on.CopyTouched):
+        if isinstance(event, on.ReplicaTouched):
             self.own_files.note_stray_writes(self.files.record.written_ns)
         if isinstance(event, on.PeerLost):
             await self._lose_peer(event)
@@ -196,7 +197,7 @@ class Agent:
         self.secondary.begin_stopping()
         commands = self.core.handle(boot_ns(), event)
         if self.journal.is_untrusted and not self.primary.is_mounted:
-            # This copy's disk has failed. If the receiving process saw that, it has only left a flag file.
+            # This replica's disk has failed. If the receiving process saw that, it has only left a flag file.
             commands += self.core.handle(boot_ns(), on.DiskFailed(_WHY_UNTRUSTED))
         await self._carry_out_all(commands)
         await self.primary.go_on_alone()
@@ -263,7 +264,7 @@ class Agent:
     # ---- what commands do: the record ----
 
     async def _recover(self) -> None:
-        """At the start: sync the copy, and report to the core whether the activity log can be trusted."""
+        """At the start: sync the replica, and report to the core whether the activity log can be trusted."""
         await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
         if self.journal.bypassed:  # Before the core writes a record.
             self.own_files.note_stray_writes(self.files.record.written_ns)
@@ -272,10 +273,10 @@ class Agent:
         if self.journal.is_untrusted:
             self._post_disk_failed()
         if self.resync.last_verify.differences:
-            self.post(on.CopiesDisputed(True))
+            self.post(on.ReplicasDisputed(True))
         self.post(on.Recovered(log_usable=self._is_log_usable and not self.journal.is_untrusted))
         if path := self.journal.bypassed:
-            self.post(on.CopyTouched(path))
+            self.post(on.ReplicaTouched(path))
         if intact := self._event_if_unchanged():
             self.post(intact)
 
@@ -297,7 +298,7 @@ class Agent:
         if self.failure is not None and self.failure.kind is kind:
             self.failure = None
 
-    # ---- the copy ----
+    # ---- the replica ----
 
     async def _mount(self) -> None:
         self._mount_error, must_sync = None, self.journal.has_unsynced_data
@@ -332,20 +333,25 @@ class Agent:
     async def _watch_directories(self) -> None:
         while True:
             await asyncio.sleep(_WATCH_S)
-            if self.core.phase is not MirrorPhase.PRIMARY:  # On a primary, a new cover could hide the mirror's mount.
+            if (
+                self.core.phase is not MirrorPhase.PRIMARY
+            ):  # On a primary, a new guard mount could hide the mirror's mount.
                 if package_update.manager(self.folder):
                     continue
                 with contextlib.suppress(FarmError, OSError):
                     for path in self.config.paths:  # The package manager was killed.
                         package_update.drop_scratch(path)
-                    for path in covers.renew_writable_covers(self.config, self.folder):
-                        text = f"somebody made the cover of {path} writable; what was written there is not in the copy"
+                    for path in guard_mounts.renew_writable_guard_mounts(self.config, self.folder):
+                        text = (
+                            f"somebody made the guard mount of {path} writable; "
+                            "what was written there is not in the replica"
+                        )
                         self.publish_event(do.PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             elif cause := disk.why_shut_down(self.config, self.folder):  # An idle data path does not notice that.
                 self.post(on.DiskFailed(cause))
             else:
                 with contextlib.suppress(OSError):  # For example, descriptors ran out. The next round checks again.
-                    for path in covers.remounted_read_only(self.config)[:1]:
+                    for path in guard_mounts.remounted_read_only(self.config)[:1]:
                         self.post(on.LocalFailure(f"somebody has remounted {path} read-only"))
 
     async def _sync_received(self) -> None:
@@ -361,19 +367,20 @@ class Agent:
     def _post_disk_failed(self) -> None:
         self.post(on.DiskFailed(_WHY_UNTRUSTED))
 
-    def _event_if_unchanged(self) -> on.CopyIsIntact | None:
-        """Return CopyIsIntact if an interrupted resync has changed nothing, so that the copy is still consistent."""
+    def _event_if_unchanged(self) -> on.ReplicaIsIntact | None:
+        """Return ReplicaIsIntact if an interrupted resync has changed nothing, so that the replica is still
+        consistent."""
         before = self.snapshot.record_if_unchanged
-        # A former primary's copy counts as consistent even after a disk error: the peer may lack its writes.
+        # A former primary's replica counts as consistent even after a disk error: the peer may lack its writes.
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
-            return on.CopyIsIntact(before, from_snapshot=False)
+            return on.ReplicaIsIntact(before, from_snapshot=False)
         return None
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""
         await self._mark_everything()  # Do this first: no log names what an interrupted restore has changed.
         if (record := await self.snapshot.restore()) is not None:
-            self.post(on.CopyIsIntact(record, from_snapshot=True))
+            self.post(on.ReplicaIsIntact(record, from_snapshot=True))
 
     async def _resync_peer(self, command: do.StartResync) -> None:
         try:

@@ -36,7 +36,7 @@ from farmd.mirror.connection.agent_calls import (
     TakeWrites,
     VerbOptions,
 )
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.packing import pack
 from farmd.mirror.node import changing
 from farmd.mirror.node.agent import Agent
@@ -74,7 +74,7 @@ class AgentCalls:
         self._peer_deadline_s = time.monotonic() + _WAIT_FOR_PEER_S
         self._packing: asyncio.Task[None] | None = None
         self._searches: dict[Generation, asyncio.Future[float | None]] = {}
-        """The search for the last write in this copy, by the stale generation for which it was made."""
+        """The search for the last write in this replica, by the stale generation for which it was made."""
         agent.peer.handlers |= AskHandover.handled_by(self._on_handover_request)
         agent.peer.handlers |= AskHandoverIfIdle.handled_by(self._on_handover_request)
 
@@ -109,7 +109,7 @@ class AgentCalls:
         return self._agent.core.phase is not MirrorPhase.PRIMARY
 
     async def _has_peer_claimed(self) -> bool:
-        """Whether the register names a generation of the peer that is newer than this copy."""
+        """Whether the register names a generation of the peer that is newer than this replica."""
         agent = self._agent
         register = await agent.arbiter.read()
         return register.generation.epoch > agent.core.record.generation.epoch and register.holder != agent.config.node
@@ -209,7 +209,7 @@ class AgentCalls:
         return {"text": done}
 
     async def _with_last_write(self, refusal: Refused) -> FarmError:
-        """Add the age of this copy to a refusal that says it is stale: generations do not tell how much is lost."""
+        """Add the age of this replica to a refusal that says it is stale: generations do not tell how much is lost."""
         if not REPLICA_STALE.matches(refusal):
             return refusal
         agent, generation = self._agent, self._agent.core.record.generation
@@ -223,7 +223,7 @@ class AgentCalls:
         return reworded(refusal, cause=cause)
 
     def _warning_of_giving_up(self) -> str:
-        """A line that says how to undo the request, if this copy is the better one; else ""."""
+        """A line that says how to undo the request, if this replica is the better one; else ""."""
         theirs, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
         word = (Accept.FIRST if self._agent.config.arbiter == "operator" else Accept.STALE).word
         if theirs is None and record.consistent and record.peer_stale:
@@ -250,7 +250,7 @@ class AgentCalls:
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
-        await agent.primary.keep_covered()
+        await agent.primary.keep_guarded()
         if request.by_person and request.accept is Accept.NOTHING:
             await self._wait_for_first_hello()
         await self._wait_for_peer_or_its_loss()
@@ -270,7 +270,7 @@ class AgentCalls:
             await self._pack()
         if agent.core.record.is_mixed:
             await agent.snapshot.check()
-        differs = agent.resync.last_verify.doubts_this_copy(agent.core.record.history)
+        differs = agent.resync.last_verify.doubts_this_replica(agent.core.record.history)
         request = replace(request, has_snapshot=may_restore_snapshot(agent), differs=differs)
         if request.accept is Accept.STALE and request.has_snapshot:
             await agent.restore_snapshot()
@@ -298,7 +298,7 @@ class AgentCalls:
         return {"why": why, "promotion_advice": PromotionAdvice.NONE}
 
     async def _wait_for_first_hello(self) -> None:
-        """Give a new agent time to connect: only the peer can say whether its copy is newer, or was uncovered."""
+        """Give a new agent time to connect: only the peer can say whether its replica is newer, or was unguarded."""
         while time.monotonic() < self._peer_deadline_s:
             if self._agent.peer.hello is not None:
                 return
@@ -349,13 +349,13 @@ class AgentCalls:
 _HANDOVER_REQUESTS = {"ask": AskHandover(), "ask-if-idle": AskHandoverIfIdle()}
 """For each of these requests, the message that asks the peer to hand over."""
 _MAY_LACK = "as after a crash, the last writes may be missing, except those that the mirror's `ack` mode promises"
-_GIVEN_UP = "this copy is given up; the other node overwrites it as soon as that node is primary"
+_GIVEN_UP = "this replica is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (
-    "Warning: both copies are now new or given up. Both nodes still have their files: look at them. Then run "
+    "Warning: both replicas are now new or given up. Both nodes still have their files: look at them. Then run "
     "`farmctl promote {0} --accept {2}` on the node whose files you want to keep"
 )
 _WAS_NEWER = (
-    "Warning: this copy {1} the NEWER one. Its files are still here. To keep them, do not promote the other node: "
+    "Warning: this replica {1} the NEWER one. Its files are still here. To keep them, do not promote the other node: "
     "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl promote {0} --accept {2}` here"
 )
 _DONE = {
@@ -363,7 +363,7 @@ _DONE = {
     "demote": "this node is no longer primary",
     "swap": "this node has handed over",
     "stop": "this node is stopped",
-    "resync": "both copies will be compared, and the peer gets what differs",
+    "resync": "both replicas will be compared, and the peer gets what differs",
     "peer-gone": "the peer counts as lost now",
     "application-ended": "the peer may hand the module over to this node",
     "check-swap": "no known fault prevents a promotion of the peer",

@@ -36,7 +36,7 @@ async def refuse_without_arbiter(agent: Agent) -> None:
 
 @contextlib.asynccontextmanager
 async def without_peer(agent: Agent) -> AsyncIterator[None]:
-    """Keep the peer away, and begin when the register says that its copy is stale. Raises Refused.
+    """Keep the peer away, and begin when the register says that its replica is stale. Raises Refused.
 
     If the block ends without an error, the peer stays barred: the agent has stopped.
     """

@@ -40,7 +40,7 @@ from farmd.findings.catalogue.agent import (
     STEPPED_DOWN_PEER_BLANK,
 )
 from farmd.findings.finding import Finding
-from farmd.mirror.datapath.covers import copy_path
+from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.local.disk import is_image_full, names_errno, why_unwritable
@@ -60,7 +60,7 @@ _TRIES_FOR_ROOM = 3
 failure the target removes its snapshot, which may make room."""
 _NOT_IN_USE = (MirrorPhase.WAITING, MirrorPhase.TARGET, MirrorPhase.SECONDARY)
 _PEER_MAY_LACK_ANYTHING = (Cause.FIRST, Cause.FORCED)
-"""After a first or forced promotion the two copies may be unrelated, so the activity log may lack differences.
+"""After a first or forced promotion the two replicas may be unrelated, so the activity log may lack differences.
 
 Only the newest generation matters. If the peer catches up and is lost afterwards, the primary begins a newer
 generation, with the cause ALONE.
@@ -113,7 +113,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "job": asdict(agent.comparisons.job) if agent.comparisons.job else None,
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
-        "copies": {each.path: str(copy_path(agent.folder, each)) for each in config.directories},
+        "copies": {each.path: str(replica_path(agent.folder, each)) for each in config.directories},
         "set_aside": agent.own_files.places,
         "mounted": _mounted(agent) if is_primary else {},
         "outdated": agent.code_stamp != installed_code.stamp(),
@@ -134,7 +134,7 @@ def _core_status(agent: Agent) -> MirrorStatus:
 
 
 def may_restore_snapshot(agent: Agent) -> bool:
-    """The copy `is_mixed` and has a snapshot, and no primary is connected that could finish the resync."""
+    """The replica `is_mixed` and has a snapshot, and no primary is connected that could finish the resync."""
     return agent.core.record.is_mixed and agent.snapshot.record is not None and not _peer_may_serve(agent)
 
 
@@ -149,13 +149,13 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
     The most serious case comes first. The first case that holds gives the sentence.
     """
     if agent.receiver_hang:
-        return Why("this node's disk hangs, so this copy gets no changes")
+        return Why("this node's disk hangs, so this replica gets no changes")
     if agent.failover.peer_receiver_hangs and status.gate is AckGate.ALONE and not status.resync_halted:
         return Why(
             f"serving alone; the disk of node {agent.config.other} hangs. A resync begins when that disk answers"
         )
-    if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_copy(status.record.history):
-        return Why("it gets every change, but the last verify found that this copy differs from the primary's")
+    if status.phase is MirrorPhase.SECONDARY and agent.resync.last_verify.doubts_this_replica(status.record.history):
+        return Why("it gets every change, but the last verify found that this replica differs from the primary's")
     is_secondary = status.phase is MirrorPhase.SECONDARY and not agent.hanging_disk
     if is_secondary and why_unwritable(agent.config, agent.folder):
         return Why("in sync, but its file system takes no changes")
@@ -164,7 +164,7 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
     is_dropped = status.phase is MirrorPhase.WAITING and not (status.record.consistent or status.connected)
     if (is_dropped or status.phase is MirrorPhase.TARGET) and why_unwritable(agent.config, agent.folder):
         # Each resync that fails ends the connection. The core would report progress, or a peer that is down.
-        return Why("this copy cannot be brought up to date until its file system is repaired")
+        return Why("this replica cannot be brought up to date until its file system is repaired")
     may_be_promoted = status.phase is MirrorPhase.WAITING and not (status.split_brain or _peer_may_serve(agent))
     doubt = _doubt(agent) if may_be_promoted and status.record.consistent else None
     if doubt is None:
@@ -181,33 +181,34 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:
-    """A reason to distrust this copy or the peer's, and what a person can do if nobody is primary; else None."""
+    """A reason to distrust this replica or the peer's, and what a person can do if nobody is primary; else None."""
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl promote {name}` on {peer}, which refuses if something would be lost"
     if why_unwritable(agent.config, agent.folder):
-        return "this copy cannot serve until its file system is repaired", f"To go on without it, {there}"
+        return "this replica cannot serve until its file system is repaired", f"To go on without it, {there}"
     if agent.journal.is_untrusted:
         step = f"If its files are intact, promote this node and run `farmctl mirror resync {name}`. Otherwise {there}"
-        return "the disk of this copy has failed a read or a write", step
-    if agent.resync.last_verify.doubts_this_copy(agent.core.record.history):
-        return f"the last verify found that this copy differs from that of {peer}", _how_to_choose(agent)
-    if agent.resync.last_verify.doubts_peers_copy(agent.core.record.history) and not agent.hanging_disk:
-        return f"the last verify found that the copy of {peer} differs from this one", _how_to_choose(agent)
-    if agent.failover.is_peer_copy_unwritable and not agent.hanging_disk:
+        return "the disk of this replica has failed a read or a write", step
+    if agent.resync.last_verify.doubts_this_replica(agent.core.record.history):
+        return f"the last verify found that this replica differs from that of {peer}", _how_to_choose(agent)
+    if agent.resync.last_verify.doubts_peers_replica(agent.core.record.history) and not agent.hanging_disk:
+        return f"the last verify found that the replica of {peer} differs from this one", _how_to_choose(agent)
+    if agent.failover.is_peer_replica_unwritable and not agent.hanging_disk:
         step = "To go on without it, promote this node. The promotion is refused if writes would be lost"
-        return f"the copy of {peer} cannot serve until its file system is repaired", step
+        return f"the replica of {peer} cannot serve until its file system is repaired", step
     return None
 
 
 def _how_to_choose(agent: Agent) -> str:
-    """Advice for when nobody is primary and the copies differ. Following it loses no write, whichever copy is right."""
+    """Advice for when nobody is primary and the replicas differ. Following it loses no write, whichever replica is
+    right."""
     last = agent.core.record.history[-1].node
     return (
-        "farmd cannot know which copy is right. First copy both versions of each differing file out of the mirror: "
-        "`status` shows each copy in the line `copy here`. "
+        "farmd cannot know which replica is right. First copy both versions of each differing file out of the mirror: "
+        "`status` shows each replica in the line `replica at`. "
         f"Promote node {last}, which was primary last. "
         f"If the other node's version is right, copy that version into the mounted directory on node {last}. "
-        f"Then run `farmctl mirror resync {agent.config.name}` on node {last}: it overwrites the other copy"
+        f"Then run `farmctl mirror resync {agent.config.name}` on node {last}: it overwrites the other replica"
     )
 
 
@@ -282,7 +283,7 @@ def _lack_of_room(agent: Agent) -> Finding | None:
 def _secondarys_disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
     """Why the secondary's disk takes no writes."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
-    if is_primary and agent.failover.is_peer_copy_unwritable:
+    if is_primary and agent.failover.is_peer_replica_unwritable:
         return PEER_REPLICA_UNWRITABLE(other=config.other, mirror=config.name)
     # Once the primary has gone on alone, its core's sentence names the full disk.
     secondary = agent.peer.hello if is_primary else agent.core.status()
@@ -315,7 +316,7 @@ def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
         kind = DISK_HANGS_NOT_PRIMARY
     elif not in_sync:
         kind = DISK_HANGS_NOT_IN_SYNC
-    elif agent.failover.is_peer_copy_unwritable:
+    elif agent.failover.is_peer_replica_unwritable:
         kind = DISK_HANGS_PEER_UNWRITABLE
     return kind(cause=agent.hanging_disk, other=config.other, mirror=config.name, limit_s=config.handover_s)
 
@@ -340,22 +341,23 @@ def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
         "full": hello.full if hello else None,
         "old_application": agent.old_application.might_run_there,
         "lacks_arbiter": bool(agent.failover.peer_fault),
-        "unwritable": agent.failover.is_peer_copy_unwritable,
+        "unwritable": agent.failover.is_peer_replica_unwritable,
     }
 
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
-    """Say whether a half-synced copy has a snapshot of its last consistent state."""
+    """Say whether a half-synced replica has a snapshot of its last consistent state."""
     if not agent.core.record.is_mixed:
         return ""
     if (kept := agent.snapshot.record) is not None:
         step = "if the primary is lost, `promote --accept stale` here restores that state"
         return (
-            f"; this copy's last consistent state ({kept.generation}) is kept: {step}. Accepting the mixture deletes it"
+            f"; this replica's last consistent state ({kept.generation}) is kept: {step}. "
+            "Accepting the mixture deletes it"
         )
     if agent.snapshot.record_if_unchanged is not None:
-        return "; nothing has changed here yet, so this copy is still consistent"
-    only_one = "; until the resync ends there is only one consistent copy" if phase is MirrorPhase.TARGET else ""
+        return "; nothing has changed here yet, so this replica is still consistent"
+    only_one = "; until the resync ends there is only one consistent replica" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 
 

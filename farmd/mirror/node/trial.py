@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's copy.
+"""`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's replica.
 
 An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
 then: beside the mirror, cut off from the network (`sandbox`), and on a clone that is thrown away. That is a *trial*.
@@ -46,9 +46,9 @@ from farmd.mirror.connection.agent_calls import (
     TakeWrites,
     TrialRequest,
 )
-from farmd.mirror.datapath.copy_state import beside
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
+from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.mirror.node.sandbox import CheckedPath, Sandbox
 from farmd.trees.beneath import remove_private
@@ -152,7 +152,7 @@ class _WrittenPieces:
 
 
 async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
-    """Make the clones equal to the copy as it is at one moment. Returns for how many ms the primary had to wait.
+    """Make the clones equal to the replica as it is at one moment. Returns for how many ms the primary had to wait.
 
     Raises FarmError.
     """

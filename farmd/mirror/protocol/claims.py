@@ -11,7 +11,7 @@ register when the grant arrives, it begins no generation, and the claim stays op
 A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_granted`).
 
 A node also drops its claim without an answer: when the peer's `Hello` shows that the claim is outdated or that the peer
-has taken over, when a resync of this copy ends, and when this copy is given up.
+has taken over, when a resync of this replica ends, and when this replica is given up.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
     if _wants_register(state):
         state.out.append(ClaimRegister(state.record.claim, requested=state.promotion is not None))
     else:
-        # Sending the old claim again could succeed and lock out the peer, whose copy may be newer.
+        # Sending the old claim again could succeed and lock out the peer, whose replica may be newer.
         state.out.append(ReadRegister())
 
 
@@ -82,7 +82,7 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
     """The arbiter denied a primary's claim. The primary steps down, unless the peer cannot have taken over."""
     if claim.forced and state.gate is AckGate.ALONE:
-        # The peer has no consistent copy. Only the claim's epoch was too low, so claim again with a higher epoch.
+        # The peer has no consistent replica. Only the claim's epoch was too low, so claim again with a higher epoch.
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
         return
     state.persist(claim=None)
@@ -128,7 +128,7 @@ def _is_overruled(state: MirrorState, register: Register) -> bool:
 def on_changed_to_operator(state: MirrorState, now_ns: int, generation: Generation) -> None:
     """This node has changed to the operator's arbiter. The old arbiter's register still names `generation`.
 
-    A primary that still has `generation` begins a new one, so that the old register names neither copy.
+    A primary that still has `generation` begins a new one, so that the old register names neither replica.
     Otherwise: 1. the primary goes on alone, which only its own register notes; 2. the nodes return to the old arbiter,
     which grants the claim of the stale peer.
     """
@@ -215,7 +215,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
 
     Without such a peer the primary goes on serving. But it steps down if the activity log cannot be written (`is_log`).
     """
-    text = f"the disk of this copy failed: {cause}"
+    text = f"the disk of this replica failed: {cause}"
     if state.phase is MirrorPhase.PRIMARY and state.can_peer_take_over:
         state.set_gate(AckGate.CLOSED)
         state.out.append(StopServing(when_idle=False))
@@ -230,7 +230,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
         unfit = "cannot write" if state.peer_sync is PeerSync.SYNCED else "is not in sync"
         stays = f". This node stays primary: {state.peer_name} {unfit}" * (state.phase is MirrorPhase.PRIMARY)
         state.publish(MirrorEventType.DISK_FAILED, text + stays, cause=cause)
-    # A request to resync from before the failure must not overwrite the peer's good copy.
+    # A request to resync from before the failure must not overwrite the peer's good replica.
     state.disk_failed, state.is_resync_forced = True, False
 
 
@@ -245,11 +245,11 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
         # The administrator has named this node's files as the first content, whatever they are.
         state.begin_generation(now_ns, claim, Cause.FIRST, consistent=True)
     elif claim.forced:
-        # This copy counts, whatever this node's role is now: the administrator said so, or the peer has no copy.
+        # This replica counts, whatever this node's role is now: the administrator said so, or the peer has no replica.
         state.begin_generation(now_ns, claim, Cause.FORCED)
     # Otherwise this node restarted, or the answer came too late. Nothing was written under the new generation, so the
     # claim stays open until this node is promoted. Beginning the generation now would be unsafe: 1. the administrator
-    # has meanwhile promoted the peer from the same old generation; 2. each copy has a generation that the other does
+    # has meanwhile promoted the peer from the same old generation; 2. each replica has a generation that the other does
     # not know: split brain.
 
 
@@ -286,7 +286,7 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
-    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no consistent copy.
+    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no consistent replica.
 
     The arbiter denies even this claim if the register's epoch is not lower. A primary, or a promotion that accepts a
     loss, then calls this again with the `register` of that denial, and the new claim has a higher epoch. A promotion

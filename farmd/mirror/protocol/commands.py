@@ -97,7 +97,7 @@ class StopServing:
 
     With `when_idle`, programs get some seconds to close their files, and the event ServingEnded follows the unmount.
     Otherwise operations under way fail: on return none of them touches the disk any more, and no event follows.
-    But while the disk hangs (`MirrorState.disk_hangs`) the data path is only killed, and may still change the copy.
+    But while the disk hangs (`MirrorState.disk_hangs`) the data path is only killed, and may still change the replica.
     """
 
     when_idle: bool
@@ -110,8 +110,8 @@ class StartReceiving:
     A resync from the log begins with what this node's own activity log names. While a snapshot is still being made, the
     agent refuses the data, and the primary tries again.
 
-    `before` is the node's record from before the resync; None if the copy was not consistent. If receiving stops before
-    the copy has changed, the event CopyIsIntact hands that record back to the core.
+    `before` is the node's record from before the resync; None if the replica was not consistent. If receiving stops
+    before the replica has changed, the event ReplicaIsIntact hands that record back to the core.
     """
 
     session: int
@@ -142,7 +142,7 @@ class StartResync:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """Sync both copies to their disks, and clear the activity log. Event: CheckpointEnded."""
+    """Sync both replicas to their disks, and clear the activity log. Event: CheckpointEnded."""
 
     session: int
 
@@ -160,19 +160,19 @@ class MayForget:
 
 @dataclass(frozen=True, slots=True)
 class Flush:
-    """Sync this copy to its disk. Event: Flushed, with the same number."""
+    """Sync this replica to its disk. Event: Flushed, with the same number."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
 class ClearActivityLog:
-    """Begin an empty activity log: the copies no longer differ. Durable on return."""
+    """Begin an empty activity log: the replicas no longer differ. Durable on return."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verify:
-    """Compare both copies while they are in use. Event: VerifyEnded, or none if the comparison fails.
+    """Compare both replicas while they are in use. Event: VerifyEnded, or none if the comparison fails.
 
     With `repair`, also send what differs. The event then comes only when both disks have the repair. Otherwise: 1. a
     power loss brings the wrong contents back; 2. the node that has them is promoted.

@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides for one node of a mirror when it may be primary and when its copy may be trusted. No files, no clocks.
+"""Decides for one node of a mirror when it may be primary and when its replica may be trusted. No files, no clocks.
 
 **Words.** *Agent*: the process around this core (`farmd.mirror.node`); it carries out the core's commands. *Record*:
 what the node must remember over a crash. *Generation*: a name for a state of the data. *Activity log*: names, on the
-node's disk, the places where the peer's copy may differ. *Register*: the arbiter's value; it names the generation that
-counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose copy a
-resync overwrites. A node *follows* the primary while it is its target or its secondary. *Consistent*: the copy holds
-the data as they were at one moment. Such a copy may still be older than the peer's. A primary *acknowledges* a write
-when it returns the write to the application as done.
+node's disk, the places where the peer's replica may differ. *Register*: the arbiter's value; it names the generation
+that counts. *Claim*: a request to the arbiter to change the register by compare-and-swap. *Target*: the node whose
+replica a resync overwrites. A node *follows* the primary while it is its target or its secondary. *Consistent*: the
+replica holds the data as they were at one moment. Such a replica may still be older than the peer's. A primary
+*acknowledges* a write when it returns the write to the application as done.
 
-**Guarantees.** What an application has synced is in every copy that is promoted without `--accept` (modes `strict` and
-`barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode `strict`). At
-most one node acknowledges writes without its peer. After a resync both copies are equal. When both nodes and the
-arbiter run, one node can be promoted, if need be with `--accept`.
+**Guarantees.** What an application has synced is in every replica that is promoted without `--accept` (modes `strict`
+and `barrier`). What it has written is there too, if the promoted node has not lost its page cache since (mode
+`strict`). At most one node acknowledges writes without its peer. After a resync both replicas are equal. When both
+nodes and the arbiter run, one node can be promoted, if need be with `--accept`.
 
 **Assumptions.** What the agent reports as durable is durable. There is one register, and its epoch only rises. Messages
 keep their order, `Done` arrives after the data, and messages of an earlier connection are ignored. The network
@@ -22,36 +22,36 @@ if the administrator promotes the right node.
 
 **Rules.**
 
-1. *Record.* Each node keeps durably: the generation of its data, whether its copy is consistent, an open claim, the
+1. *Record.* Each node keeps durably: the generation of its data, whether its replica is consistent, an open claim, the
    bases of its activity log (rule 9), its history, and its tally (rule 10).
-2. *Start.* A node becomes primary only if its copy is consistent, the register names its generation, and the arbiter
+2. *Start.* A node becomes primary only if its replica is consistent, the register names its generation, and the arbiter
    grants its claim of a new generation. Only a request with `--accept` overrules this.
 3. *Alone.* A primary that loses its peer acknowledges nothing until the arbiter has granted a new claim. Before the
    node sends the claim, it records that the peer may be stale. If the claim is denied, the other node may have taken
    over: the primary steps down at once and keeps its activity log.
 4. *Unsynced data.* Before a node becomes primary, its activity log covers what it has received and not synced.
-5. *Follow.* A consistent copy may be overwritten only by a copy whose history contains its generation. Before the first
-   change the target records that its copy is not to be trusted. The target may have been a primary that crashed while
-   it wrote, so the resync also covers what the target's activity log names.
+5. *Follow.* A consistent replica may be overwritten only by a replica whose history contains its generation. Before the
+   first change the target records that its replica is not to be trusted. The target may have been a primary that
+   crashed while it wrote, so the resync also covers what the target's activity log names.
 6. *End of a resync.* When nothing is left to send, the primary first stops acknowledging without the peer, and then
    says `Done`. The target flushes, records that it is consistent, clears its activity log, and then answers.
-7. *Split brain.* If each copy has a generation that the other does not know, neither overwrites the other. Both
-   histories are shown, and the administrator gives up one copy.
+7. *Split brain.* If each replica has a generation that the other does not know, neither overwrites the other. Both
+   histories are shown, and the administrator gives up one replica.
 8. *Claims* are durable before they are sent. A primary that is not resigning, or a node that is being promoted, repeats
    an open claim unchanged. Any other node only reads the register (see `claims`).
-9. *Bases.* A generation is a *base* if this node's activity log names everything in which its copy differs from a copy
-   of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a new
-   generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a temporary
-   generation. The temporary generation is a base, too, because the log then says that everything may differ.
+9. *Bases.* A generation is a *base* if this node's activity log names everything in which its replica differs from a
+   replica of that generation. A peer whose generation is a base can be resynced from the log. When this node begins a
+   new generation, the old one becomes a base. Before a comparison of everything, the primary gives the target a
+   temporary generation. The temporary generation is a base, too, because the log then says that everything may differ.
 10. *Tally.* Before the activity log forgets changes, both nodes raise a number in their records (`tally`). A node whose
     tally is two or more behind is new, or *restored*: its server was set back to an earlier state, record included.
-    Every resync to or from such a node compares everything. A restored node that has met a peer with a copy refuses a
-    promotion without `--accept stale`. It can still become primary: with that option, or before it has met the peer.
-    As primary it overwrites the peer's copy only if that copy is not consistent. If the peer's copy is consistent, the
-    two nodes have a split brain (rule 7).
+    Every resync to or from such a node compares everything. A restored node that has met a peer with a replica refuses
+    a promotion without `--accept stale`. It can still become primary: with that option, or before it has met the peer.
+    As primary it overwrites the peer's replica only if that replica is not consistent. If the peer's replica is
+    consistent, the two nodes have a split brain (rule 7).
 
 **Why it is safe.** Say node A acknowledges alone in generation 5. The arbiter granted its claim from 4 to 5, so the
-register is at 5 or later. Node B has 4, or an older or half-synced copy. So B cannot become primary (rule 2) until A
+register is at 5 or later. Node B has 4, or an older or half-synced replica. So B cannot become primary (rule 2) until A
 has brought it to 5 (rule 6), and before that A stopped acknowledging alone. If instead B was promoted from 4 first, A's
 claim is denied (rule 3), and A has acknowledged none of the writes that it suspended. `tests/sim/mirror` checks all
 this with crashes between any two commands.
@@ -70,9 +70,6 @@ from farmd.mirror.protocol.events import (
     ChangedToOperator,
     CheckpointEnded,
     ClaimAnswered,
-    CopiesDisputed,
-    CopyIsIntact,
-    CopyTouched,
     DiskFailed,
     DiskHangs,
     DiskSpace,
@@ -87,6 +84,9 @@ from farmd.mirror.protocol.events import (
     PeerUnwritable,
     Recovered,
     RegisterRead,
+    ReplicaIsIntact,
+    ReplicasDisputed,
+    ReplicaTouched,
     Requested,
     ResyncSent,
     ServingEnded,
@@ -157,7 +157,7 @@ class MirrorCore:
             case PeerUnwritable():
                 state.is_peer_unwritable = event.is_unwritable
             case _:
-                self._on_news_of_copy(now_ns, event)
+                self._on_news_of_replica(now_ns, event)
         return self._commands(now_ns)
 
     def tick(self, now_ns: int) -> list[MirrorCommand]:
@@ -209,16 +209,16 @@ class MirrorCore:
         session = self._state.session
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 
-    def _on_news_of_copy(self, now_ns: int, event: MirrorInput) -> None:
-        """Something has happened to this node's copy, or to its disk."""
+    def _on_news_of_replica(self, now_ns: int, event: MirrorInput) -> None:
+        """Something has happened to this node's replica, or to its disk."""
         match event:
             case LocalFailure():
                 self._on_failure(event.cause)
-            case CopyIsIntact():
-                target.on_copy_intact(self._state, event)
-            case CopiesDisputed():
+            case ReplicaIsIntact():
+                target.on_replica_intact(self._state, event)
+            case ReplicasDisputed():
                 source.on_disputed(self._state, is_disputed=event.is_disputed)
-            case CopyTouched():
+            case ReplicaTouched():
                 target.on_touched(self._state, event.path)
             case DiskSpace():
                 self._on_disk_space(now_ns, is_full=event.is_full)
@@ -267,7 +267,7 @@ class MirrorCore:
                 if message.generation == state.record.generation:
                     state.missed_no_writes = True
                 elif message.primary and knows(message.history[:-1], state.record.generation):
-                    # The peer goes on without this copy, whose disk may be full or have failed.
+                    # The peer goes on without this replica, whose disk may be full or have failed.
                     state.missed_no_writes = False
                 if state.peer_sync is PeerSync.NONE:
                     # This node waited for the `Hello`, so clear the deadline. During a resync the node waits for
@@ -310,11 +310,12 @@ class MirrorCore:
             return
         state.disk_failed = True
         if state.record.was_primary or not state.record.consistent:
-            return  # The copy of a primary that crashed or stepped down stays consistent: the peer may lack its writes.
+            # The replica of a primary that crashed or stepped down stays consistent: the peer may lack its writes.
+            return
         state.persist(consistent=False)
         state.publish(
             MirrorEventType.DISK_FAILED,
-            f"the disk of this copy failed: {cause}. All of it will be compared",
+            f"the disk of this replica failed: {cause}. All of it will be compared",
             cause=cause,
         )
         if state.promotion is not None and not state.accepts(Accept.INCONSISTENT):
@@ -380,4 +381,4 @@ def _verdict(ended: VerifyEnded) -> str:
     differ = counted(ended.differences, "difference")
     if ended.not_compared:
         return f"{counted(ended.not_compared, 'name')} could not be compared; of the others, {differ}"
-    return differ if ended.differences else "both copies are equal"
+    return differ if ended.differences else "both replicas are equal"

@@ -17,7 +17,8 @@ from farmd.model.generation import Generation
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """A Recover ended. `log_usable`: the activity log can be read, and names all places where the copy may differ."""
+    """A Recover ended. `log_usable`: the activity log can be read, and names all places where the replica may
+    differ."""
 
     log_usable: bool
 
@@ -82,7 +83,7 @@ class ResyncSent:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointEnded:
-    """A Checkpoint ended: both copies are equal, and both disks have them."""
+    """A Checkpoint ended: both replicas are equal, and both disks have them."""
 
     session: int
 
@@ -121,8 +122,8 @@ class VerifyEnded:
 
 
 @dataclass(frozen=True, slots=True)
-class CopiesDisputed:
-    """Whether a verify has found differences, and no person has chosen the right copy yet."""
+class ReplicasDisputed:
+    """Whether a verify has found differences, and no person has chosen the right replica yet."""
 
     is_disputed: bool
 
@@ -153,15 +154,16 @@ class DiskHangs:
 
 
 @dataclass(frozen=True, slots=True)
-class CopyTouched:
-    """Programs may have written to the copy without the mirror: its cover was gone, or `covers.BYPASSED` is set."""
+class ReplicaTouched:
+    """Programs may have written to the replica without the mirror: its guard mount was gone, or `guard_mounts.BYPASSED`
+    is set."""
 
     path: str
 
 
 @dataclass(frozen=True, slots=True)
-class CopyIsIntact:
-    """A resync was interrupted, but the copy is consistent. `record` describes the copy as it is now."""
+class ReplicaIsIntact:
+    """A resync was interrupted, but the replica is consistent. `record` describes the replica as it is now."""
 
     record: MirrorRecord
     from_snapshot: bool
@@ -170,7 +172,7 @@ class CopyIsIntact:
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """This copy's disk has become full, or has room again."""
+    """This replica's disk has become full, or has room again."""
 
     is_full: bool
 
@@ -204,13 +206,13 @@ MirrorInput = (
     | Flushed
     | ServingEnded
     | VerifyEnded
-    | CopiesDisputed
+    | ReplicasDisputed
     | LocalFailure
     | DiskFailed
     | DiskHangs
     | DiskSpace
-    | CopyTouched
-    | CopyIsIntact
+    | ReplicaTouched
+    | ReplicaIsIntact
     | PeerSlow
     | PeerUnwritable
 )

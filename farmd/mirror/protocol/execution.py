@@ -54,7 +54,7 @@ def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
     state.promotion, state.phase = request, MirrorPhase.CLAIMING
     record = state.record
     if record.claim is None and (not record.consistent or request.accept is Accept.FIRST):
-        # This copy does not fulfil rule 2 in `core`: only the administrator's word makes it the mirror's data.
+        # This replica does not fulfil rule 2 in `core`: only the administrator's word makes it the mirror's data.
         claims.claim_by_force(state, now_ns, ClaimReason.START)
     else:
         claims.claim_register(state, now_ns, ClaimReason.START)
@@ -88,7 +88,7 @@ def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
     if state.split_brain and request.accept < Accept.STALE:
         return refusals.split(state, "promote")
     if record.generation == BLANK:
-        return _refusal_for_blank_copy(state, request)
+        return _refusal_for_blank_replica(state, request)
     if request.accept is Accept.FIRST:
         return refusals.not_first(state)
     if record.half_synced and request.accept < Accept.INCONSISTENT:
@@ -101,31 +101,31 @@ def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
     return refusal or (refusals.differs(state) if request.differs else _refusal_for_peers_files(state, request))
 
 
-def _refusal_for_blank_copy(state: MirrorState, request: Promote) -> FarmError | None:
+def _refusal_for_blank_replica(state: MirrorState, request: Promote) -> FarmError | None:
     theirs, accept = state.peer_hello, request.accept
     if theirs is not None and theirs.generation != BLANK:
         return refusals.peer_has_data(state) if theirs.consistent else refusals.beside_half_synced(state)
     if state.record.is_mixed:
         return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, request)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the
-    # register with `--accept stale`. Without a blank peer, that needs a copy that was given up (it has a tally), or
-    # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale copy.
+    # register with `--accept stale`. Without a blank peer, that needs a replica that was given up (it has a tally), or
+    # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale replica.
     may_overrule = theirs is not None or state.record.tally or state.record.peer_stale
     may_begin = accept is Accept.FIRST or (accept is Accept.STALE and may_overrule)
     return None if may_begin else refusals.blank(state)
 
 
 def _refusal_for_peers_files(state: MirrorState, request: Promote) -> FarmError | None:
-    """Refuse to discard what programs may have written to the peer's copy. No arbiter knows of such writes.
+    """Refuse to discard what programs may have written to the peer's replica. No arbiter knows of such writes.
 
     Also refuse a person's request if the peer is blank, but may have been the last primary: its files may be newer.
     farmd's own request for a module passes, because the peer's disk is usually empty.
 
-    In two cases this function does not refuse, although programs may have written to the peer's copy:
+    In two cases this function does not refuse, although programs may have written to the peer's replica:
 
     - farmd restarts a module by itself, and this node was the last primary. A stray write on the standby must not keep
       the module down.
-    - This copy is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
+    - This replica is stale. `refusals.denied` then gives the stronger reason: acknowledged writes would be lost.
     """
     if request.by_person and state.blank_peer_may_be_newer:
         return refusals.peer_may_have_served(state)
@@ -144,13 +144,13 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
     record, theirs = state.record, state.peer_hello
     if (newer := state.newer_peer) is not None:
         return refusals.denied(state, Register(newer.generation, newer.node))
-    peer_has_copy = theirs is not None and theirs.generation != BLANK
-    if state.missed_no_writes or record.peer_stale or peer_has_copy:
+    peer_has_replica = theirs is not None and theirs.generation != BLANK
+    if state.missed_no_writes or record.peer_stale or peer_has_replica:
         return None
     return refusals.peer_may_have_served(state)
 
 
-# ---- resync, verify, giving up a copy ----
+# ---- resync, verify, giving up a replica ----
 
 
 def _resync(state: MirrorState, request: ResyncRequest) -> None:
@@ -178,7 +178,9 @@ def _verify(state: MirrorState, request: VerifyRequest) -> None:
 def _give_up(state: MirrorState, request: GiveUp) -> None:
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
-        serves = "This command would discard the copy that serves now. Only if you want that, demote this node first."
+        serves = (
+            "This command would discard the replica that serves now. Only if you want that, demote this node first."
+        )
         step = serves if state.phase is MirrorPhase.PRIMARY else "Try again in a few seconds."
         step = "It follows the primary already: nothing is to be done." if follows else step
         state.refuse(request, refusals.wrong_role("resync --give-up", str(state.phase), step))

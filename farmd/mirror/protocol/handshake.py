@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the `Hello`s of two nodes that have connected, and decides which copy, if any, may overwrite the other.
+"""Compares the `Hello`s of two nodes that have connected, and decides which replica, if any, may overwrite the other.
 
 A node is *restored* if its whole server was set back to an earlier state, record included (rule 10 in `core`).
 """
@@ -16,18 +16,18 @@ class HandshakeResult(StrEnum):
     """What this node must do after it has compared its `Hello` with the peer's."""
 
     SOURCE = "source"
-    """This node is primary, and may resync the peer's copy."""
+    """This node is primary, and may resync the peer's replica."""
     TARGET = "target"
-    """The peer is primary, and will resync this node's copy."""
+    """The peer is primary, and will resync this node's replica."""
     WAIT = "wait"
-    """Neither copy is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
+    """Neither replica is touched now: nobody is primary, the arbiter must answer first, or the peer will step down."""
     STEP_DOWN = "step-down"
-    """This node is primary, but the peer's copy is newer: the peer took over, or this node was restored.
+    """This node is primary, but the peer's replica is newer: the peer took over, or this node was restored.
 
     If this node acknowledges writes alone, the result is SPLIT_BRAIN instead.
     """
     SPLIT_BRAIN = "split-brain"
-    """Each copy may have writes that the other does not know. The administrator chooses which counts."""
+    """Each replica may have writes that the other does not know. The administrator chooses which counts."""
     FOREIGN = "foreign"
     """The peer belongs to another mirror, or has this node's own number."""
 
@@ -47,10 +47,11 @@ def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
 
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
-    """How this node's copy relates to the peer's.
+    """How this node's replica relates to the peer's.
 
-    A copy that is not consistent is behind a consistent copy, even if it has the newer generation. Two copies that are
-    not consistent count as EQUAL. The exception is a consistent copy that was begun anew: see `_was_begun_anew`.
+    A replica that is not consistent is behind a consistent replica, even if it has the newer generation. Two replicas
+    that are not consistent count as EQUAL. The exception is a consistent replica that was begun anew: see
+    `_was_begun_anew`.
     """
     if _was_begun_anew(mine, theirs) or _was_begun_anew(theirs, mine):
         return Relation.DIVERGED
@@ -73,7 +74,7 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
 def _was_begun_anew(one: Hello, other: Hello) -> bool:
     """Whether a person has named `one` the first content, although the half-synced `other` has an earlier content.
 
-    `other` may have the only snapshot of that content. A copy that was given up has no such protection.
+    `other` may have the only snapshot of that content. A replica that was given up has no such protection.
     """
     if other.consistent or other.generation == BLANK:
         return False

@@ -26,7 +26,7 @@ class Plan(StrEnum):
     LOG = "log"
     """From the activity logs of both nodes."""
     COMPARE = "compare"
-    """By comparing everything: the logs do not cover the differences between these two copies."""
+    """By comparing everything: the logs do not cover the differences between these two replicas."""
 
 
 def _unsigned(value: object, bits: int) -> int:
@@ -59,27 +59,28 @@ class CoreMessage(Declared):
 
 
 class Hello(CoreMessage, name="hello"):
-    """A node's role and the state of its copy. The node sends it on each new connection, and when a field changes."""
+    """A node's role and the state of its replica. The node sends it on each new connection, and when a field
+    changes."""
 
     mirror: bytes
     node: NodeId
     generation: _Generation
     history: _History
     consistent: bool
-    """The copy has the mirror's data as they were at one moment, which may be long ago."""
+    """The replica has the mirror's data as they were at one moment, which may be long ago."""
     primary: bool
     claiming: bool
     """The node has an open claim. The arbiter may have granted it, and the node may not know that yet."""
     log_usable: bool
-    """The node's activity log names everything in which its copy may differ."""
+    """The node's activity log names everything in which its replica may differ."""
     full: bool = False
-    """The node's disk has no room. A resync could overwrite half of the copy and then never end."""
+    """The node's disk has no room. A resync could overwrite half of the replica and then never end."""
     tally: Annotated[int, WireForm(int, partial(_unsigned, bits=63))] = 0
     """See the module `tally`."""
     hangs: bool = False
     """The node's disk hangs. The node does not become a target until the disk answers."""
     touched: bool = False
-    """Programs may have changed the node's copy without the mirror."""
+    """Programs may have changed the node's replica without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
         """Whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
@@ -87,12 +88,12 @@ class Hello(CoreMessage, name="hello"):
 
 
 class BecomeTarget(CoreMessage, name="become_target"):
-    """From the primary. The target records that its copy is half-synced, then answers `TargetReady`."""
+    """From the primary. The target records that its replica is half-synced, then answers `TargetReady`."""
 
     generation: _Generation
     plan: Plan
     base: _Generation
-    """The generation that the target's copy has until `Done`. With `Plan.COMPARE` it is a temporary generation."""
+    """The generation that the target's replica has until `Done`. With `Plan.COMPARE` it is a temporary generation."""
 
 
 class TargetReady(CoreMessage, name="target_ready"):

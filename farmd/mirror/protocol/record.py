@@ -39,21 +39,21 @@ _CAUSES = tuple(Cause)
 class MirrorRecord:
     """The durable state of one node.
 
-    Invariants: a node whose copy is not consistent is never primary. The activity log covers everything in which this
-    copy may differ from a copy that has `generation` or one of `bases`.
+    Invariants: a node whose replica is not consistent is never primary. The activity log covers everything in which
+    this replica may differ from a replica that has `generation` or one of `bases`.
     """
 
     mirror: bytes
     """The mirror's identity: 16 bytes, the same on both nodes."""
     node: NodeId
     generation: Generation = BLANK
-    """The generation of this copy. A half-synced copy keeps its last generation.
+    """The generation of this replica. A half-synced replica keeps its last generation.
 
     If a comparison of everything has begun, it has a temporary one instead (`BecomeTarget.base`).
     """
     consistent: bool = False
     was_primary: bool = False
-    """Set at a promotion. Cleared when the node resigns, when a failed disk makes it hand over, and when its copy is
+    """Set at a promotion. Cleared when the node resigns, when a failed disk makes it hand over, and when its replica is
     resynced or given up."""
     peer_stale: bool = False
     """The peer may lack writes that were acknowledged here. Set before each claim, so also if the claim is denied.
@@ -67,25 +67,26 @@ class MirrorRecord:
     """Rises before the activity log forgets changes. A tally far below the peer's shows that this node is new, or that
     its whole server was set back to an earlier state (rule 10 in `core`)."""
     gave_up_mixed: bool = False
-    """The copy was half-synced when it was given up. Only `is_mixed` reads this, and only while the copy is blank."""
+    """The replica was half-synced when it was given up. Only `is_mixed` reads this, and only while the replica is
+    blank."""
 
     @property
     def is_blank(self) -> bool:
-        """The copy is new or was given up, and no claim is open."""
+        """The replica is new or was given up, and no claim is open."""
         return self.generation == BLANK and self.claim is None
 
     @property
     def half_synced(self) -> bool:
-        """A resync has begun to overwrite the copy and has not ended, the disk failed, or the copy was uncovered.
+        """A resync has begun to overwrite the replica and has not ended, the disk failed, or the replica was unguarded.
 
         A primary's failed disk counts only if that primary has handed over because of it.
-        *Uncovered*: programs could write to the copy without the mirror (`farmd.mirror.datapath.covers`).
+        *Unguarded*: programs could write to the replica without the mirror (`farmd.mirror.datapath.guard_mounts`).
         """
         return not self.consistent and self.generation != BLANK
 
     @property
     def is_mixed(self) -> bool:
-        """The files may be a mixture of old and new: the copy is half-synced, or was given up while it was."""
+        """The files may be a mixture of old and new: the replica is half-synced, or was given up while it was."""
         return self.gave_up_mixed if self.generation == BLANK else self.half_synced
 
 

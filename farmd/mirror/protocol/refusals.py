@@ -43,7 +43,7 @@ ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database
 
 
 def give_up(state: MirrorState) -> str:
-    """The command that gives a copy up."""
+    """The command that gives a replica up."""
     return f"`farmctl mirror resync {state.settings.name} --give-up`"
 
 
@@ -66,7 +66,7 @@ def _and_promote_it(state: MirrorState) -> str:
 
 
 def denied(state: MirrorState, register: Register) -> FarmError:
-    """The register is not at this copy's generation: the arbiter has said so, or the peer's `Hello` shows it."""
+    """The register is not at this replica's generation: the arbiter has said so, or the peer's `Hello` shows it."""
     if register.generation == BLANK and (known := state.newer_peer) is not None:  # A new arbiter knows less.
         register = Register(known.generation, known.node)
     mine, registered = state.record.generation, register.generation
@@ -79,16 +79,19 @@ def denied(state: MirrorState, register: Register) -> FarmError:
         return ARBITER_REMEMBERS.error(registered=str(registered), peer=peer, accept=Accept.STALE.word)
     if (newer := state.newer_peer) is not None and not newer.consistent:
         step = (
-            f"The copy of {peer} is newer, but half-synced. To keep it, promote {peer} with --accept inconsistent; "
+            f"The replica of {peer} is newer, but half-synced. To keep it, promote {peer} with --accept inconsistent; "
             "to overwrite it, promote this node"
         )
     elif theirs is not None and theirs.generation == BLANK:
-        step = f"{peer} was set up from scratch or gave up its copy, but may still have the files. {_look_first(state)}"
+        step = (
+            f"{peer} was set up from scratch or gave up its replica, but may still have the files. {_look_first(state)}"
+        )
     elif theirs is not None:
-        step = f"{_promote_peer(state)} instead. Only if you give its copy up, promote this node"
+        step = f"{_promote_peer(state)} instead. Only if you give its replica up, promote this node"
     elif mine == BLANK:
         step = (
-            f"Let {peer} connect, and try again: it must run, and its port must be open. If neither copy counts then, "
+            f"Let {peer} connect, and try again: it must run, and its port must be open. "
+            "If neither replica counts then, "
             "the arbiter only remembers a removed mirror. "
             f"To overwrite the files of {peer} unseen, promote this node"
         )
@@ -108,15 +111,16 @@ def restored(state: MirrorState) -> FarmError:
         step, back = f"Start {peer}{_and_promote_it(state)}", "Only if it is lost for good, promote this node"
     if theirs is not None and not theirs.consistent:
         step = (
-            f"The copy of {peer} is newer, but half-synced. To keep it, stop this node, so that no resync overwrites "
-            f"that copy; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
+            f"The replica of {peer} is newer, but half-synced. To keep it, stop this node, "
+            "so that no resync overwrites "
+            f"that replica; then run `promote` on {peer}, and repeat it with the --accept that its refusal names"
         )
     return REPLICA_RESTORED.error(peer=peer, remedy=step, back=back, accept=Accept.STALE.word)
 
 
 def _look_first(state: MirrorState) -> str:
     """The next step beside a blank peer, whose directory may still have the newest files."""
-    peer, word = state.peer_name, accept_for_blank_copies(state)
+    peer, word = state.peer_name, accept_for_blank_replicas(state)
     return (
         f"First look at the files of {peer}: `status` there names their path. If they lack your latest data, "
         f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {give_up(state)} here, and "
@@ -134,23 +138,25 @@ def peer_may_have_served(state: MirrorState) -> FarmError:
 
 
 def half_synced(state: MirrorState, request: Promote) -> FarmError:
-    """This copy is a mixture of old and new files."""
+    """This replica is a mixture of old and new files."""
     kept = "; its last consistent state is kept" if request.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
         step = f"{keep_whole_files(state, peer, 'this node')}. If they are missing or damaged, promote this node"
     elif state.peer_hello is not None and not state.peer_hello.consistent:
-        theirs = "has a newer copy, which is half-synced, too" if state.newer_peer else "has no consistent copy either"
-        step = f"First see the status of {peer}: it {theirs}. To go on with the copy here, promote this node"
+        theirs = (
+            "has a newer replica, which is half-synced, too" if state.newer_peer else "has no consistent replica either"
+        )
+        step = f"First see the status of {peer}: it {theirs}. To go on with the replica here, promote this node"
     elif state.has_stale_peer:
         step = (
-            f"This copy has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
+            f"This replica has writes that {peer} lacks. To lose them, promote {peer} with --accept stale; "
             "to keep them, promote this node"
         )
     elif state.peer_hello is not None:
-        step = f"{_promote_peer(state)}: it then brings this copy up to date. "
-        step += "Only if you give its copy up, promote this node"
+        step = f"{_promote_peer(state)}: it then brings this replica up to date. "
+        step += "Only if you give its replica up, promote this node"
     return REPLICA_HALF_SYNCED.error(
         why=state.why_half_synced,
         kept=kept,
@@ -160,16 +166,16 @@ def half_synced(state: MirrorState, request: Promote) -> FarmError:
 
 
 def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> str:
-    """The next step if one copy is blank and the other is half-synced. The blank one may be the only whole one."""
+    """The next step if one replica is blank and the other is half-synced. The blank one may be the only whole one."""
     return (
-        f"The copy of {blank_node} is new or was given up, but may still have whole files: look at those first. "
+        f"The replica of {blank_node} is new or was given up, but may still have whole files: look at those first. "
         f"If they are all there, run {give_up(state)} on {mixed_node}, and promote {blank_node} with "
-        f"--accept {accept_for_blank_copies(state)}"
+        f"--accept {accept_for_blank_replicas(state)}"
     )
 
 
 def beside_half_synced(state: MirrorState) -> FarmError:
-    """This copy is blank, and the peer's is half-synced."""
+    """This replica is blank, and the peer's is half-synced."""
     peer = state.peer_name
     return PEER_HALF_SYNCED.error(peer=peer, remedy=keep_whole_files(state, "this node", peer))
 
@@ -181,16 +187,18 @@ def differs(state: MirrorState) -> FarmError:
 
 
 def peer_touched(state: MirrorState) -> FarmError:
-    """Programs may have written to the peer's copy without the mirror."""
+    """Programs may have written to the peer's replica without the mirror."""
     cause, step = touched_advice(state)
     return PEER_HAS_UNMIRRORED_WRITES.error(cause=cause, peer=state.peer_name, remedy=step, accept=Accept.STALE.word)
 
 
 def touched_advice(state: MirrorState) -> tuple[str, str]:
-    """Which copy programs may have changed without the mirror, and how to keep their writes. Also for the status."""
+    """Which replica programs may have changed without the mirror, and how to keep their writes. Also for the status."""
     peer, is_both = state.peer_name, state.is_touched and state.touched_peer is not None
     touched, other = (peer, "this node") if state.touched_peer else ("this node", peer)
-    cause = f"programs may have worked in {'both copies' if is_both else f'the copy of {touched}'} without the mirror"
+    cause = (
+        f"programs may have worked in {'both replicas' if is_both else f'the replica of {touched}'} without the mirror"
+    )
     if state.peer_hello is None:
         return cause, f"Start {peer}, which may also have newer data. `status` then says how to keep what they wrote"
     if state.newer_peer or state.has_stale_peer:
@@ -198,41 +206,41 @@ def touched_advice(state: MirrorState) -> tuple[str, str]:
         if not is_both and touched == newer:
             return (
                 cause,
-                f"{_promote_peer(state) if state.newer_peer else 'Promote this node'}: its copy is the newer one",
+                f"{_promote_peer(state) if state.newer_peer else 'Promote this node'}: its replica is the newer one",
             )
         return cause, (
-            f"Promoting {newer} discards what programs wrote on {stale}, whose copy is stale. "
-            "If the application has run there, first save that copy; `farmctl mirror status` there names its path"
+            f"Promoting {newer} discards what programs wrote on {stale}, whose replica is stale. "
+            "If the application has run there, first save that replica; `farmctl mirror status` there names its path"
         )
     if is_both:
         step = "Find out where the application has run, and promote that node with --accept stale"
-        return cause, f"{step}: that discards the other copy's changes"
+        return cause, f"{step}: that discards the other replica's changes"
     return cause, f"Promote {touched} to keep what they wrote, or {other} to discard it"
 
 
 def blank(state: MirrorState) -> FarmError:
-    """This copy is new, or was given up."""
+    """This replica is new, or was given up."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
-        return BOTH_REPLICAS_NEW.error(accept=accept_for_blank_copies(state))
+        return BOTH_REPLICAS_NEW.error(accept=accept_for_blank_replicas(state))
     return REPLICA_IS_NEW.error(peer=state.peer_name, accept=Accept.FIRST.word)
 
 
 def given_up_mixed(state: MirrorState, request: Promote) -> FarmError:
-    """This copy was given up while it was half-synced."""
+    """This replica was given up while it was half-synced."""
     kept = "; its last consistent state is kept" if request.has_snapshot else ""
     return GIVEN_UP_HALF_SYNCED.error(
         kept=kept, peer=state.peer_name, accept=(Accept.STALE if request.has_snapshot else Accept.INCONSISTENT).word
     )
 
 
-def accept_for_blank_copies(state: MirrorState) -> str:
-    """The word for `--accept` while both copies are blank. A shared register remembers a mirror that has had data."""
+def accept_for_blank_replicas(state: MirrorState) -> str:
+    """The word for `--accept` while both replicas are blank. A shared register remembers a mirror that has had data."""
     had_data = state.record.tally or (state.peer_hello is not None and state.peer_hello.tally)
     return (Accept.STALE if had_data and not state.settings.by_operator else Accept.FIRST).word
 
 
 def peer_has_data(state: MirrorState) -> FarmError:
-    """This copy is blank, as on a new disk, and the peer's is not."""
+    """This replica is blank, as on a new disk, and the peer's is not."""
     return PEER_HAS_DATA.error(mirror=state.settings.name, peer=state.peer_name, first_step=_promote_peer(state))
 
 
@@ -247,14 +255,15 @@ def peer_serves(state: MirrorState) -> FarmError:
     step = f"Run `switchover` on {peer}: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
         step = (
-            f"Wait until both are in sync, then run `switchover` on {peer}. Or demote {peer}, and lose what this copy "
+            f"Wait until both are in sync, then run `switchover` on {peer}. Or demote {peer}, "
+            "and lose what this replica "
             "lacks."
         )
     return PEER_IS_PRIMARY.error(peer=peer, remedy=step)
 
 
 def disk_hangs(state: MirrorState) -> FarmError:
-    """A data path still waits for this node's disk, and may yet change the copy."""
+    """A data path still waits for this node's disk, and may yet change the replica."""
     return PROMOTION_DISK_HANGS.error(repair=disk_remedy(state))
 
 
@@ -278,7 +287,7 @@ def not_handed_over(state: MirrorState) -> FarmError:
 
 
 def split(state: MirrorState, verb: str) -> FarmError:
-    """Each copy may have writes that the other lacks."""
+    """Each replica may have writes that the other lacks."""
     hello = state.peer_hello or state.earlier_hello
     theirs = hello.history if hello else ()
     return (MODULE_REPLICAS_DIVERGED if state.settings.has_module else REPLICAS_DIVERGED).error(

@@ -14,9 +14,9 @@ class Accept(IntEnum):
     FIRST = 1
     """This node's files, whatever they are, become the mirror's first content."""
     STALE = 2
-    """The peer may have acknowledged writes that this copy lacks. They are lost."""
+    """The peer may have acknowledged writes that this replica lacks. They are lost."""
     INCONSISTENT = 3
-    """This copy is half-synced: a mixture of old and new files."""
+    """This replica is half-synced: a mixture of old and new files."""
 
     @property
     def word(self) -> str:
@@ -30,21 +30,21 @@ class Promote:
 
     accept: Accept = Accept.NOTHING
     has_snapshot: bool = False
-    """This copy is half-synced, but has a snapshot from before the resync. With `Accept.STALE` the agent
+    """This replica is half-synced, but has a snapshot from before the resync. With `Accept.STALE` the agent
     restores the copy from the snapshot first."""
     differs: bool = False
-    """A verify has found that this copy differs from the last primary's. `Accept.STALE` overrules that."""
+    """A verify has found that this replica differs from the last primary's. `Accept.STALE` overrules that."""
     by_person: bool = True
     """False: farmd gave this request by itself, to start a module. See `execution._refusal_for_peers_files`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Demote:
-    """Resign as primary. If the copies were in sync, they stay so. `handover`: the peer becomes primary."""
+    """Resign as primary. If the replicas were in sync, they stay so. `handover`: the peer becomes primary."""
 
     handover: bool = False
     force: bool = False
-    """Do not wait for a disk that hangs. The copies are then as after a crash.
+    """Do not wait for a disk that hangs. The replicas are then as after a crash.
 
     `--force` also lets the primary resign while programs use the directory. This field does not decide that: the agent
     does, before it gives the request to the core (`AgentCalls._give_to_core`).
@@ -56,7 +56,7 @@ class ResyncRequest:
     """Compare everything with the peer and send what differs, whatever the activity logs say. For a primary."""
 
     by_person: bool = True
-    """True: a person has asked for it, and so vouches for the primary's copy, even after its disk has failed.
+    """True: a person has asked for it, and so vouches for the primary's replica, even after its disk has failed.
 
     False: the agent has asked for it after an interrupted repair. Such a request does not overrule
     `source.why_no_resync`.
@@ -65,14 +65,14 @@ class ResyncRequest:
 
 @dataclass(frozen=True, slots=True)
 class VerifyRequest:
-    """Compare both copies while they are in use. `repair`: also send what differs. For a primary in sync."""
+    """Compare both replicas while they are in use. `repair`: also send what differs. For a primary in sync."""
 
     repair: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class GiveUp:
-    """Give up this node's copy and take the peer's. This ends a split brain."""
+    """Give up this node's replica and take the peer's. This ends a split brain."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """A primary resigns in the planned way: the requests `demote`, `swap` and `stop`.
 
-The primary first stops serving applications. Then it makes its copy durable, and the peer's copy if that is in sync.
-Then it resigns. If the peer is lost during a swap, the request is refused, and nobody is primary afterwards.
-A `stop` does not resign if I/O is suspended, or if the node is resigning already. The primary then steps down.
+The primary first stops serving applications. Then it makes its replica durable, and the peer's replica if that is in
+sync. Then it resigns. If the peer is lost during a swap, the request is refused, and nobody is primary afterwards. A
+`stop` does not resign if I/O is suspended, or if the node is resigning already. The primary then steps down.
 
 A primary whose disk hangs cannot sync it, but the disk may answer again. So the agent refuses `demote`, `swap` and
 `stop` without `force`. Two kinds of requests get past that check: a request given before the agent noticed the hang,
@@ -12,7 +12,7 @@ The primary steps down instead of waiting if a request has `force`, or once the 
 `MirrorConfig.handover_s`.
 
 Unlike a primary that resigns, a primary that *steps down* (`claims.step_down`) stops serving at once, and syncs no
-disk. The copies are then as after a crash.
+disk. The replicas are then as after a crash.
 """
 
 from __future__ import annotations
@@ -105,8 +105,8 @@ def _resign(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
 def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
     """Report that the disk hangs, or that it answers again. If the hang lasts, hand over to a peer in sync.
 
-    Without such a peer the node stays primary, because only its copy may have the newest data. If a request to resign
-    waits, the node steps down with or without such a peer.
+    Without such a peer the node stays primary, because only its replica may have the newest data. If a request to
+    resign waits, the node steps down with or without such a peer.
     """
     hung, state.disk_hangs = state.disk_hangs, bool(event.cause)
     if state.disk_hangs and not hung:
@@ -140,7 +140,7 @@ def resign_if_due(state: MirrorState, now_ns: int) -> None:
 
 
 def on_serving_ended(state: MirrorState) -> None:
-    """No application uses the directory any more: make this copy durable, and the peer's if it is in sync."""
+    """No application uses the directory any more: make this replica durable, and the peer's if it is in sync."""
     if state.phase is MirrorPhase.RESIGNING:
         _make_durable(state)
 
@@ -153,7 +153,7 @@ def _make_durable(state: MirrorState) -> None:
 
 
 def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
-    """Both copies are equal and durable, so the primary resigns. Either node may be promoted next."""
+    """Both replicas are equal and durable, so the primary resigns. Either node may be promoted next."""
     if (
         state.phase is not MirrorPhase.RESIGNING
         or state.peer_sync is not PeerSync.SYNCED
@@ -185,7 +185,7 @@ def on_hello(state: MirrorState, hello: Hello) -> None:
 
 
 def on_flushed(state: MirrorState) -> None:
-    """This copy is durable, so the primary resigns without its peer.
+    """This replica is durable, so the primary resigns without its peer.
 
     If the primary had gone on alone, only this node may be promoted next. If the primary lost a peer in sync while it
     resigned, either node may be promoted.
@@ -193,7 +193,7 @@ def on_flushed(state: MirrorState) -> None:
     if state.phase is not MirrorPhase.RESIGNING or state.resign_request is None:
         return
     if state.peer_sync is PeerSync.SYNCED:
-        # The peer has got in sync meanwhile: make both copies durable first.
+        # The peer has got in sync meanwhile: make both replicas durable first.
         _make_durable(state)
     else:
         _resigned(state, None)

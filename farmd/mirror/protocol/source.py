@@ -19,44 +19,47 @@ from farmd.model.generation import BLANK, Cause, Generation
 
 
 def why_no_resync(state: MirrorState) -> str:
-    """The reason against a resync of the peer's copy; "" if there is none. `is_resync_forced` overrules it."""
+    """The reason against a resync of the peer's replica; "" if there is none. `is_resync_forced` overrules it."""
     name, peer, theirs = state.settings.name, state.peer_name, state.peer_hello
-    where = f"Run `farmctl mirror status {name}` on {peer}: the line `copy here` says where its files are"
+    where = f"Run `farmctl mirror status {name}` on {peer}: the line `replica at` says where its files are"
     if state.disk_failed:
         mixed = (
-            f". The copy of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
+            f". The replica of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "
             "If not, only --accept inconsistent promotes it, with a mixture of old and new files"
         )
         return (
-            f"the disk of this copy failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
-            f"and has not changed since the copies were in sync, replace it with the same file from {peer}. {where}. "
+            f"the disk of this replica failed, so no resync to {peer} begins by itself. If a file cannot be read here, "
+            f"and has not changed since the replicas were in sync, replace it with the same file from {peer}. {where}. "
             f"When the files here are intact, run `farmctl mirror resync {name}` here, and then `switchover`. "
             f"Else save the newer files that can be read here, stop this node, and promote {peer} with --accept stale"
         ) + mixed * (theirs is not None and not theirs.consistent and theirs.generation != BLANK)
     if state.is_disputed and not (theirs is not None and _has_no_lasting_generation(theirs)):
         # This also stops a resync from the log, as after a swap. That resync may look harmless, because the logs name
         # only what programs have changed. But it sends whole blocks, and all of a renamed file. So it could overwrite
-        # the peer's good data with damaged data from this copy.
+        # the peer's good data with damaged data from this replica.
         return (
-            f"the last verify found that the copies differ, so no resync to {peer} begins by itself: farmd cannot know "
-            f"which copy is right. `farmctl mirror diff {name}` names the files that differ now, including those that "
-            "programs have changed since the copies were in sync. "
+            f"the last verify found that the replicas differ, so no resync to {peer} begins by itself: "
+            "farmd cannot know "
+            f"which replica is right. `farmctl mirror diff {name}` names the files that differ now, "
+            "including those that "
+            "programs have changed since the replicas were in sync. "
             f"If the files here are right, run `farmctl mirror resync {name}` here. "
             f"If a file of {peer} is right, first save it outside the mirror, and copy the saved file over the one "
-            f"here. {where}. Those files lack what programs have written since the copies were in sync"
+            f"here. {where}. Those files lack what programs have written since the replicas were in sync"
         )
     if theirs is not None and theirs.hangs:
         return f"the disk of {peer} hangs. A resync begins by itself when that disk answers again"
     if theirs is not None and theirs.full and theirs.consistent:
         return (
-            f"the disk of {peer} is full, so its copy is left as it was. Make room there. If you have removed files "
+            f"the disk of {peer} is full, so its replica is left as it was. Make room there. If you have removed files "
             f"here instead, run `farmctl mirror resync {name}` here: it removes them there, too"
         )
     return ""
 
 
 def _has_no_lasting_generation(theirs: Hello) -> bool:
-    """The peer's copy is blank, or the peer has become the target of an unfinished resync that compares everything."""
+    """The peer's replica is blank, or the peer has become the target of an unfinished resync that compares
+    everything."""
     return theirs.generation.epoch == 0
 
 
@@ -82,9 +85,10 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     record = state.record
     state.is_disputed &= not _has_no_lasting_generation(theirs)
     if theirs.generation == BLANK and record.claim is None and not _is_first_resync(record):
-        # The peer's copy was given up, or the peer is new. The register may still name the old copy's generation, and
-        # would then deny this node's next claim to go on alone. Only this node has a copy, so it forces its claim:
-        # the register need not hold its generation. The resync ends only when that is granted: see `finish_resync`.
+        # The peer's replica was given up, or the peer is new. The register may still name the old replica's generation,
+        # and would then deny this node's next claim to go on alone. Only this node has a replica, so it forces its
+        # claim: the register need not hold its generation. The resync ends only when that is granted: see
+        # `finish_resync`.
         claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
     known = theirs.generation in record.bases or theirs.generation == record.generation
     mine = state.hello()
@@ -92,8 +96,8 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     by_log = known and state.log_usable and theirs.log_usable and not state.is_resync_forced and not restored
     base = theirs.generation
     if not by_log:
-        # The activity log says "everything" from now on, which covers the differences to any copy. If this resync is
-        # interrupted, the target has the generation `base`; if its copy is still unchanged, it keeps its old
+        # The activity log says "everything" from now on, which covers the differences to any replica. If this resync is
+        # interrupted, the target has the generation `base`; if its replica is still unchanged, it keeps its old
         # generation. So both generations become bases.
         base = Generation(0, state.draw_tag())  # Epoch 0 makes it a temporary generation (rule 9 in `core`).
         state.out.append(MarkEverything())
@@ -114,7 +118,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     elif theirs.touched:
         text += ": this discards what programs may have written there without the mirror"
     elif theirs.generation == BLANK:
-        text += ": its copy is new or was given up, so this replaces any files that it has"
+        text += ": its replica is new or was given up, so this replaces any files that it has"
     state.publish(MirrorEventType.RESYNC_STARTED, text, plan=str(plan))
 
 
@@ -127,7 +131,7 @@ def _is_first_resync(record: MirrorRecord) -> bool:
 
 
 def on_ready(state: MirrorState) -> None:
-    """The target has recorded that its copy is not consistent: begin to send."""
+    """The target has recorded that its replica is not consistent: begin to send."""
     if state.peer_sync is PeerSync.ASKED and state.session is not None:
         state.peer_sync = PeerSync.COPYING
         state.peer_due_ns = FAR_NS
@@ -198,7 +202,7 @@ def on_space_freed(state: MirrorState) -> None:
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
     """A request to resync: disconnect the peer, and compare everything when it is back."""
-    if by_person:  # A person vouches for this copy. The agent's own request must not overrule `why_no_resync`.
+    if by_person:  # A person vouches for this replica. The agent's own request must not overrule `why_no_resync`.
         state.is_resync_forced, state.disk_failed, state.is_disputed = True, False, False
     else:
         state.log_usable = False

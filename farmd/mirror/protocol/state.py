@@ -72,9 +72,9 @@ class MirrorPhase(StrEnum):
     RESIGNING = "resigning"
     """The node is still primary, but waits for applications to leave and makes its data durable."""
     TARGET = "target"
-    """A resync overwrites the node's copy. The copy does not count as consistent until the resync has ended."""
+    """A resync overwrites the node's replica. The replica does not count as consistent until the resync has ended."""
     SECONDARY = "secondary"
-    """The node's copy is in sync, so the node may be promoted."""
+    """The node's replica is in sync, so the node may be promoted."""
     STOPPED = "stopped"
 
 
@@ -88,18 +88,18 @@ ROLE_TRANSITIONS: Transitions = {
     ),
     (MirrorPhase.PRIMARY, MirrorPhase.RESIGNING): "demote, swap, stop",
     (MirrorPhase.PRIMARY, MirrorPhase.WAITING): "steps down, or its disk fails",
-    (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "copy is durable, or the node steps down",
+    (MirrorPhase.RESIGNING, MirrorPhase.WAITING): "replica is durable, or the node steps down",
     (MirrorPhase.WAITING, MirrorPhase.TARGET): "BecomeTarget",
-    (MirrorPhase.TARGET, MirrorPhase.SECONDARY): "Done, and the copy is durable",
-    (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost, or copy uncovered",
-    (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned, or copy uncovered",
+    (MirrorPhase.TARGET, MirrorPhase.SECONDARY): "Done, and the replica is durable",
+    (MirrorPhase.TARGET, MirrorPhase.WAITING): "peer lost, or replica unguarded",
+    (MirrorPhase.SECONDARY, MirrorPhase.WAITING): "peer lost or resigned, or replica unguarded",
     (ANY, MirrorPhase.STOPPED): "stop (a primary resigns or steps down first)",
 }
 """`MirrorState.phase`. The simulator in `tests/sim/mirror` fails if the core makes any other transition."""
 
 
 class PeerSync(StrEnum):
-    """How far the primary has got with the resync of its peer's copy."""
+    """How far the primary has got with the resync of its peer's replica."""
 
     NONE = "none"
     """No resync has begun: the peer is away, or waits."""
@@ -141,7 +141,7 @@ class MirrorState:
     gate: AckGate = AckGate.CLOSED
     peer_sync: PeerSync = PeerSync.NONE
     log_usable: bool = True
-    """The activity log names all places where this copy may differ from the peer's."""
+    """The activity log names all places where this replica may differ from the peer's."""
     session: int | None = None
     """Number of the control connection to the peer; None without one."""
     last_session: int = 0
@@ -151,7 +151,7 @@ class MirrorState:
     earlier_hello: Hello | None = None
     """The peer's last `Hello` over any connection since this node last became primary.
 
-    A node that has seen a newer copy must still refuse a promotion when that copy's server has gone.
+    A node that has seen a newer replica must still refuse a promotion when that replica's server has gone.
     """
     sent_hello: Hello | None = None
     """This node's last `Hello` over this connection."""
@@ -159,21 +159,22 @@ class MirrorState:
     handed_over: bool = False
     """This node asked the peer to take over, and has not heard the outcome yet. Losing the peer also clears this."""
     is_full: bool = False
-    """The disk of this copy has no room left."""
+    """The disk of this replica has no room left."""
     lost_when_full: bool = False
     """This primary's own disk was full when it lost a peer in sync. See `source.on_space_freed`."""
     disk_failed: bool = False
-    """This copy may lack writes, because its disk failed. This node begins a resync only if a person asks for it."""
+    """This replica may lack writes, because its disk failed. This node begins a resync only if a person asks for it."""
     is_disputed: bool = False
-    """A verify has found differences, and either copy may be the only good one. See `source.why_no_resync`."""
+    """A verify has found differences, and either replica may be the only good one. See `source.why_no_resync`."""
     disk_hangs: bool = False
-    """A data path waits for this node's disk, and may still change the copy, also after this node has stepped down."""
+    """A data path waits for this node's disk, and may still change the replica, also after this node has stepped
+    down."""
     is_peer_unwritable: bool = False
     """The peer has said that it cannot write to its file system. A primary then does not hand over by itself."""
     is_touched: bool = False
-    """Programs may have changed this copy without the mirror. It has been neither promoted nor resynced since."""
+    """Programs may have changed this replica without the mirror. It has been neither promoted nor resynced since."""
     missed_no_writes: bool = False
-    """This node has seen that its copy was current, and has not learned of a missed write since.
+    """This node has seen that its replica was current, and has not learned of a missed write since.
 
     False when the agent starts. True once this node becomes primary, or has the same generation as the peer. False
     again when this node learns that the peer has gone on without it.
@@ -192,7 +193,7 @@ class MirrorState:
     """When a primary that was asked to resign stops waiting for the answers of peer and arbiter.
     `next_wakeup_ns` leaves this time out: each event and tick checks it."""
     done_to_confirm: Done | None = None
-    """The primary's `Done`. The target flushes its copy before it answers `Consistent`."""
+    """The primary's `Done`. The target flushes its replica before it answers `Consistent`."""
     last_flush: int = 0
     """The number of the last Flush. The core ignores the end of an earlier Flush, which may have missed later data."""
     tally_goal: int | None = None
@@ -229,7 +230,7 @@ class MirrorState:
     def is_restored(self) -> bool:
         """This node is new, or its whole server was set back to an earlier state (rule 10 in `core`).
 
-        Its tally is then two or more behind that of a peer that has a copy, even a half-synced copy.
+        Its tally is then two or more behind that of a peer that has a replica, even a half-synced replica.
         """
         theirs = self.peer_hello or self.earlier_hello
         return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
@@ -238,14 +239,14 @@ class MirrorState:
     def newer_peer(self) -> Hello | None:
         """The peer's last `Hello`, if it showed a later generation of this node's data.
 
-        A half-synced copy counts, too: its disk may have failed after it acknowledged writes alone.
+        A half-synced replica counts, too: its disk may have failed after it acknowledged writes alone.
         """
         theirs = self.peer_hello or self.earlier_hello
         return theirs if theirs is not None and knows(theirs.history[:-1], self.record.generation) else None
 
     @property
     def touched_peer(self) -> Hello | None:
-        """The peer's last `Hello`, if programs may have changed its consistent copy without the mirror."""
+        """The peer's last `Hello`, if programs may have changed its consistent replica without the mirror."""
         theirs = self.peer_hello or self.earlier_hello
         return theirs if theirs is not None and theirs.touched and theirs.consistent else None
 
@@ -266,7 +267,7 @@ class MirrorState:
 
     @property
     def has_stale_peer(self) -> bool:
-        """The peer is connected, and this copy has a later generation of the peer's data."""
+        """The peer is connected, and this replica has a later generation of the peer's data."""
         return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)
 
     @property
@@ -282,13 +283,13 @@ class MirrorState:
 
     @property
     def why_half_synced(self) -> str:
-        """Why this copy is half-synced.
+        """Why this replica is half-synced.
 
-        The record does not show whether a resync was interrupted or the copy was uncovered, so the text names both.
+        The record does not show whether a resync was interrupted or the replica was unguarded, so the text names both.
         """
         if self.disk_failed:
             return "its disk failed a read or a write"
-        return f"a resync from {self.peer_name} was interrupted, or the directory was uncovered"
+        return f"a resync from {self.peer_name} was interrupted, or the directory was unguarded"
 
     def persist(self, **changes: Any) -> None:
         """Change the record. The agent makes it durable before it carries out any later command."""
@@ -296,7 +297,7 @@ class MirrorState:
         self.out.append(Persist(self.record))
 
     def begin_generation(self, now_ns: int, claim: Claim, cause: Cause, **changes: Any) -> None:
-        """The arbiter granted `claim`: record its new generation as that of this copy.
+        """The arbiter granted `claim`: record its new generation as that of this replica.
 
         The old generation is added to `record.bases`: a peer that has it differs only where the activity log says.
         """
@@ -334,7 +335,7 @@ class MirrorState:
         )
 
     def flush(self) -> None:
-        """Have the agent sync this copy to its disk."""
+        """Have the agent sync this replica to its disk."""
         self.last_flush += 1
         self.out.append(Flush(self.last_flush))
 

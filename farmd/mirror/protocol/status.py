@@ -12,7 +12,7 @@ from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.refusals import (
     ONLY_IF_LATEST,
-    accept_for_blank_copies,
+    accept_for_blank_replicas,
     beside_half_synced,
     denied,
     disk_remedy,
@@ -42,21 +42,21 @@ class MirrorStatus:
     split_brain: bool
     connected: bool
     full: bool
-    """The copy's disk has no room left."""
+    """The replica's disk has no room left."""
     resync_halted: bool
     """See `source.is_resync_halted`."""
     peer_history: History
     newer: str | None
-    """Which copy has data that the other lacks: `this`, `peer` or `neither`.
+    """Which replica has data that the other lacks: `this`, `peer` or `neither`.
 
-    None: not known, or each copy may have writes that the other lacks.
+    None: not known, or each replica may have writes that the other lacks.
     """
     may_promote_either: bool
-    """Nobody is primary, both copies are equal, and the core knows no reason to prefer one of the nodes."""
+    """Nobody is primary, both replicas are equal, and the core knows no reason to prefer one of the nodes."""
     is_touched: bool
     """See `MirrorState.is_touched`."""
     why: str
-    """For people: the copies are in sync, or why they are not and what to do."""
+    """For people: the replicas are in sync, or why they are not and what to do."""
     promotion_advice: PromotionAdvice
 
 
@@ -104,7 +104,7 @@ def _newer(state: MirrorState) -> str | None:
     mine, theirs = state.hello(), state.peer_hello
     if theirs is None or state.split_brain or not (mine.consistent or theirs.consistent):
         return None
-    # A half-synced copy may have writes that the other lacks: its disk may have failed while it was primary alone.
+    # A half-synced replica may have writes that the other lacks: its disk may have failed while it was primary alone.
     if (state.has_stale_peer and not mine.consistent) or (state.newer_peer and not theirs.consistent):
         return None
     # A node that was restored to an earlier moment may have the peer's generation. Only the tallies show the restore.
@@ -128,7 +128,7 @@ def _why(state: MirrorState, promotion: Promote) -> Why:
     if state.split_brain:
         step = f"choose which to give up, demote it if it is primary, and run {give_up(state)} there"
         step = "`farmctl status` names the steps for its module" if has_module else step
-        return Why(f"split brain: each copy may have writes that the other lacks; {step}")
+        return Why(f"split brain: each replica may have writes that the other lacks; {step}")
     if state.phase is MirrorPhase.PRIMARY:
         return Why(_why_primary(state))
     if state.phase is MirrorPhase.RESIGNING:
@@ -136,24 +136,26 @@ def _why(state: MirrorState, promotion: Promote) -> Why:
     if state.phase is MirrorPhase.CLAIMING:
         return Why("this node waits for the arbiter, and becomes primary as soon as the arbiter agrees")
     if state.phase is MirrorPhase.SECONDARY:
-        return Why("in sync: this copy may be promoted")
+        return Why("in sync: this replica may be promoted")
     if state.phase is MirrorPhase.TARGET:
-        return Why(f"{peer} is bringing this copy up to date")
+        return Why(f"{peer} is bringing this replica up to date")
     if state.record.half_synced:
         return _why_half_synced(state, promotion)
     if not state.record.consistent:
-        advice = _advice_for_blank_copy(state, promotion)
-        return advice.after("this copy is new or was given up, so its files do not count; ")
+        advice = _advice_for_blank_replica(state, promotion)
+        return advice.after("this replica is new or was given up, so its files do not count; ")
     also = f". Also, {touched_advice(state)[0]}" if state.is_touched or state.touched_peer else ""
     if state.session is None and (state.newer_peer or state.is_restored):
-        return Why(f"this copy is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}")
+        return Why(
+            f"this replica is stale; {peer} has a newer one, and is not connected: start it, unless it runs{also}"
+        )
     if state.session is None:
-        alone = f"{peer} is not connected; this copy is consistent, but may be old"
+        alone = f"{peer} is not connected; this replica is consistent, but may be old"
         step = f"Start {peer}, unless it runs. Only if it is down and stays down, promote this node"
         # A module's own problem has the next step, because only the module knows whether the peer serves.
         return Why(alone + also) if has_module else _conditional(f"{alone}. {step}{also}")
     if state.peer_hello is not None and state.peer_hello.primary:
-        return Why(f"{peer} is primary and goes on without this copy; its status says why")
+        return Why(f"{peer} is primary and goes on without this replica; its status says why")
     if state.is_restored:
         refusal = restored(state)
         return _conditional(f"{refusal.cause}. {refusal.next_step}")
@@ -178,9 +180,9 @@ def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
     if theirs.generation == BLANK:
         return _conditional(f"{why}. {half_synced(state, promotion).next_step}")
     if not theirs.consistent and state.newer_peer:
-        return Why(f"{why}; see the status of {peer}, whose copy is newer, but half-synced, too")
+        return Why(f"{why}; see the status of {peer}, whose replica is newer, but half-synced, too")
     if not (theirs.consistent or promotion.has_snapshot):
-        has = "has no consistent copy either (its status says whether it has a consistent snapshot)"
+        has = "has no consistent replica either (its status says whether it has a consistent snapshot)"
         return _conditional(
             f"{why}; {peer} {has}. To go on with the files here, which may be a mixture "
             "of old and new, promote this node with --accept inconsistent"
@@ -190,8 +192,8 @@ def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
     return _conditional(f"{why}; {promote_peer(state)}")
 
 
-def _advice_for_blank_copy(state: MirrorState, promotion: Promote) -> Why:
-    """The next step for a blank copy."""
+def _advice_for_blank_replica(state: MirrorState, promotion: Promote) -> Why:
+    """The next step for a blank replica."""
     peer, theirs = state.peer_name, state.peer_hello
     promote = "promote the node with the right files with --accept"
     if theirs is None:
@@ -202,11 +204,11 @@ def _advice_for_blank_copy(state: MirrorState, promotion: Promote) -> Why:
         mixed = given_up_mixed(state, promotion)
         return _conditional(f"nor do those of {peer}. Also, {mixed.cause}. {mixed.next_step}")
     if theirs.generation == BLANK:
-        return _conditional(f"nor do those of {peer}: {promote} {accept_for_blank_copies(state)}")
+        return _conditional(f"nor do those of {peer}: {promote} {accept_for_blank_replicas(state)}")
     if not (theirs.consistent or theirs.primary):
         mixed = beside_half_synced(state)
         return _conditional(f"{mixed.cause}. {mixed.next_step}")
-    return Why(f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a copy'}")
+    return Why(f"see the status of {peer}, which {'is primary' if theirs.primary else 'has a replica'}")
 
 
 def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
@@ -214,12 +216,12 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
     if _may_promote_either(state):
         return _plain("promote either node")
     if (later := state.newer_peer) is not None and not later.consistent:
-        return _conditional(f"this copy is stale. {denied(state, Register(later.generation, later.node)).next_step}")
+        return _conditional(f"this replica is stale. {denied(state, Register(later.generation, later.node)).next_step}")
     is_usable = theirs.consistent and not (theirs.hangs or state.disk_hangs)
     if is_usable and (state.is_touched or state.touched_peer):
         return _conditional(". ".join(touched_advice(state)))
     if later is not None:
-        return _conditional(f"this copy is stale: {promote_peer(state)}")
+        return _conditional(f"this replica is stale: {promote_peer(state)}")
     if state.disk_hangs:
         text = f"this node's disk hangs; {disk_remedy(state)}"
         return Why(text) if state.record.peer_stale else _conditional(text)
@@ -228,10 +230,10 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
     if state.blank_peer_may_be_newer:
         return _conditional(
             f"{peer} {'may have been' if state.served_last else 'was'} primary last, "
-            "and its copy is new or was given up. First look at its files: `status` there "
+            "and its replica is new or was given up. First look at its files: `status` there "
             "names their path. To overwrite them, promote this node with --accept stale. "
             f"{ONLY_IF_LATEST}, run {give_up(state)} here, and promote {peer} with --accept "
-            f"{accept_for_blank_copies(state)}: that deletes this node's files"
+            f"{accept_for_blank_replicas(state)}: that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL
     # An open claim may have been granted. Then the arbiter denies the claim of the other node.

@@ -12,7 +12,7 @@ Each node writes its record first, and then notifies the peer in its `Hello`. So
 one at most. Once the log has forgotten, a node that is restored to a moment before the sync is at least two behind.
 
 Here a *snapshot* covers the whole server, including its record, as the snapshot of a virtual machine does. The agent's
-own snapshot of the copy (`farmd.mirror.node.local.snapshot`) is something else.
+own snapshot of the replica (`farmd.mirror.node.local.snapshot`) is something else.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from farmd.mirror.protocol import claims
 from farmd.mirror.protocol.commands import ClearActivityLog, Disconnect, MarkEverything, StartReceiving, StopReceiving
-from farmd.mirror.protocol.events import CopyIsIntact
+from farmd.mirror.protocol.events import ReplicaIsIntact
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
@@ -17,7 +17,7 @@ _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY,
 
 
 def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
-    """Become the peer's target. The record says that the copy is not consistent before anything overwrites it."""
+    """Become the peer's target. The record says that the replica is not consistent before anything overwrites it."""
     if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None or state.disk_hangs:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
@@ -31,19 +31,19 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
     state.out.append(StartReceiving(state.session, before))
     state.send(TargetReady())
     state.publish(
-        MirrorEventType.RESYNC_STARTED, f"{state.peer_name} brings this copy up to date", plan=str(message.plan)
+        MirrorEventType.RESYNC_STARTED, f"{state.peer_name} brings this replica up to date", plan=str(message.plan)
     )
 
 
 def on_done(state: MirrorState, message: Done) -> None:
-    """The primary has sent everything. Flush this copy first: it counts as consistent only when it is durable."""
+    """The primary has sent everything. Flush this replica first: it counts as consistent only when it is durable."""
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         state.done_to_confirm = message
         state.flush()
 
 
 def on_flushed(state: MirrorState) -> None:
-    """The copy is durable: record that it is consistent, and only then clear the activity log."""
+    """The replica is durable: record that it is consistent, and only then clear the activity log."""
     done = state.done_to_confirm
     if done is None or state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         return
@@ -63,13 +63,13 @@ def on_flushed(state: MirrorState) -> None:
     state.send(Consistent(done.generation))
     if state.phase is MirrorPhase.TARGET:
         state.phase = MirrorPhase.SECONDARY
-        state.publish(MirrorEventType.SECONDARY, "this copy is up to date", generation=str(done.generation))
+        state.publish(MirrorEventType.SECONDARY, "this replica is up to date", generation=str(done.generation))
 
 
 def on_lost(state: MirrorState) -> None:
-    """Stop following the primary: the connection is lost, or this copy can no longer be trusted.
+    """Stop following the primary: the connection is lost, or this replica can no longer be trusted.
 
-    The record does not change here. So a secondary whose copy is still consistent may be promoted; a target may not.
+    The record does not change here. So a secondary whose replica is still consistent may be promoted; a target may not.
     """
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         state.phase, state.done_to_confirm = MirrorPhase.WAITING, None
@@ -87,11 +87,11 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
         claims.claim_register(state, now_ns, ClaimReason.START)
 
 
-def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
-    """This copy is consistent: a resync had not changed it yet, or the agent restored it from its snapshot.
+def on_replica_intact(state: MirrorState, event: ReplicaIsIntact) -> None:
+    """This replica is consistent: a resync had not changed it yet, or the agent restored it from its snapshot.
 
-    The peer's copy is a later state of this copy, so `peer_stale` is cleared. The activity log does not describe a copy
-    that comes from the snapshot, so the next resync of such a copy compares everything.
+    The peer's replica is a later state of this replica, so `peer_stale` is cleared. The activity log does not describe
+    a replica that comes from the snapshot, so the next resync of such a replica compares everything.
 
     The node also gets its old tally back. As a target it took the primary's tally. If it kept that tally, nobody could
     see any more that the node is behind (rule 10 in `core`).
@@ -107,21 +107,21 @@ def on_copy_intact(state: MirrorState, event: CopyIsIntact) -> None:
 
 
 def on_touched(state: MirrorState, path: str) -> None:
-    """`path` was uncovered, so programs may have changed this copy without the mirror.
+    """`path` was unguarded, so programs may have changed this replica without the mirror.
 
-    If this node is secondary, its copy now counts as half-synced, until a resync has compared it.
+    If this node is secondary, its replica now counts as half-synced, until a resync has compared it.
 
     If this node follows no primary, it stays promotable, because it may hold the only copy of the data.
 
     If this node is primary, it steps down. The kernel caches the mount's names, sizes and contents forever, so
-    programs would read what the disk no longer has. Also, a resync would overwrite the peer's untouched copy before a
-    person has chosen which copy counts.
+    programs would read what the disk no longer has. Also, a resync would overwrite the peer's untouched replica before
+    a person has chosen which replica counts.
     """
-    text = f"{path} was uncovered, so programs could write to the copy. The next resync compares everything"
-    state.publish(MirrorEventType.UNCOVERED, text, path=path)
+    text = f"{path} was unguarded, so programs could write to the replica. The next resync compares everything"
+    state.publish(MirrorEventType.UNGUARDED, text, path=path)
     state.is_touched = True
     if state.is_primary:
-        claims.step_down(state, f"{path} was uncovered, so programs could change this copy without the mirror")
+        claims.step_down(state, f"{path} was unguarded, so programs could change this replica without the mirror")
     elif state.phase is MirrorPhase.SECONDARY:
         # The agent has made the log say "everything" already, but a resync that has ended since may have cleared it.
         state.out.append(MarkEverything())
@@ -135,4 +135,4 @@ def on_disk_space(state: MirrorState, *, is_full: bool) -> None:
     """The disk became full, or has room again. The next `Hello` notifies the peer."""
     state.is_full = is_full
     if is_full:
-        state.publish(MirrorEventType.DISK_FULL, "the disk of this copy has no room left")
+        state.publish(MirrorEventType.DISK_FULL, "the disk of this replica has no room left")

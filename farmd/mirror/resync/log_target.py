@@ -2,8 +2,8 @@
 """The target's side of a resync from the log: applies the primary's frames below the replicated directory.
 
 A hostile primary cannot reach anything else: no path is opened through a symlink or onto another mount, and contents
-are written to regular files only. During the resync the copy is a mixture of old and new files. Only the core decides
-when it is consistent again.
+are written to regular files only. During the resync the replica is a mixture of old and new files. Only the core
+decides when it is consistent again.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ class LogResyncTarget:
         """The primary must not name a path that the patterns in `excluded` match.
 
         The target deletes an excluded path only together with a directory above it.
-        The target calls `on_first_change` before it first changes the copy.
+        The target calls `on_first_change` before it first changes the replica.
 
-        An equal copy is not changed, except that stored zeros may become a hole.
+        An equal replica is not changed, except that stored zeros may become a hole.
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded
@@ -266,7 +266,7 @@ class LogResyncTarget:
     # ---- inside ----
 
     def _begin_change(self) -> None:
-        """Call this before every change to the copy."""
+        """Call this before every change to the replica."""
         if not self._has_changed:
             self._on_first_change()
             self._has_changed = True

@@ -2,8 +2,8 @@
 """One round of a resync from the log: sends the target a *batch*, which is what the log names at one moment.
 
 Names are sent first (a directory before what is in it), then files with several names, then contents, and finally the
-attributes of directories. Excluded paths are left out. Here a *folder* is any directory of the copy, not the mirror's
-folder. It is *suspect* if a log names the directory, but not what has changed in it.
+attributes of directories. Excluded paths are left out. Here a *folder* is any directory of the replica, not the
+mirror's folder. It is *suspect* if a log names the directory, but not what has changed in it.
 
 A file may have several names (hard links). To make one of its paths equal, a round needs all its names. The log knows
 the names that changed, and at most one more. If other names are missing, `inode_paths.names_of` looks for them after

@@ -9,7 +9,7 @@ A *round* sends what the log names at one moment. Applications go on writing mea
 changes are *frozen*, which means that the data path makes them wait. To *take* the log is to set aside what it names
 for one round. The *stream* carries each new change to the peer; to *attach* it is to start it.
 
-After the last round both copies are equal, and every later change goes to both nodes. If some names of a file are not
+After the last round both replicas are equal, and every later change goes to both nodes. If some names of a file are not
 known, all directories are searched for them while applications go on, and another round follows.
 """
 
@@ -32,7 +32,7 @@ class ResyncStep(StrEnum):
     """One step. The next one begins when it is done."""
 
     RECEIVE_BITMAP = "receive what the target's own log names"
-    """The target may have been a primary that crashed while it wrote. Its copy may differ there, too."""
+    """The target may have been a primary that crashed while it wrote. Its replica may differ there, too."""
     FIND_NAMES = "search all directories, if a file has names that are not known; mark paths in the activity log"
     """The marked paths come from the target's log, from the previous round, and from the search."""
     TAKE = "take what the log names, at a moment between two changes"
@@ -65,7 +65,7 @@ STEP_TRANSITIONS: Transitions = {
     (ResyncStep.FORGET_SENT, ResyncStep.FIND_NAMES): "next round",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.ATTACH): "a last round skipped no file",
     (ResyncStep.AWAIT_APPLIED, ResyncStep.THAW): "a last round found files with unknown names",
-    (ResyncStep.ATTACH, ResyncStep.THAW): "the copies are equal",
+    (ResyncStep.ATTACH, ResyncStep.THAW): "the replicas are equal",
     (ResyncStep.THAW, ResyncStep.FIND_NAMES): "one more last round",
     (ANY, ResyncStep.THAW): "a step has failed",
     (ResyncStep.THAW, ResyncStep.GIVE_BACK): "after a failure",

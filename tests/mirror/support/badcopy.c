@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Preloaded into a data path: the disk fails every copy.
+// Preloaded into a data path: the disk fails every replica.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <unistd.h>

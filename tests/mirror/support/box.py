@@ -5,8 +5,8 @@ ends with its first process, and runs beside each other do not meet.
     python -m tests.mirror.support.box .venv/bin/pytest tests/mirror
 
 Mounts above all: a file system is gone only when no mount namespace has it any more, and each new namespace (a confined
-receiver, `ip netns exec`) begins with a copy of all mounts that there are. A disk that just lost its power would come
-back as the file system that is still alive there.
+receiver, `ip netns exec`) begins with a replica of all mounts that there are. A disk that just lost its power would
+come back as the file system that is still alive there.
 """
 
 from __future__ import annotations

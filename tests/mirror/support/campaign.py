@@ -47,7 +47,7 @@ from tests.mirror.support.servers import DATABASES
 _PART_KILLS = 50
 """At most, on one mirror: a database grows, and another one is created in seconds."""
 _GRACE_S = 300.0
-"""What a part may take after its time to end its turn and to compare both copies."""
+"""What a part may take after its time to end its turn and to compare both replicas."""
 COLUMNS = ["database", "kills", "swaps", "refused", "acknowledged", "lost", "promote ms", "max", "recover ms"]
 
 

@@ -25,7 +25,7 @@ from types import FrameType
 from typing import Any
 
 from farmd.base.errors import FarmError, Refused
-from farmd.mirror.datapath.directories import cover_all
+from farmd.mirror.datapath.directories import guard_all
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, equal
 from tests.mirror.support.power import VolatileDisk
 from tests.mirror.support.servers import DATABASES, Database, end_at_once
@@ -45,7 +45,7 @@ KINDS = {
     "sick copy": "the secondary's disk fails the writes of rows for a while; when it is in sync again, as `blackout`",
     "disk": "the primary's disk dies whole; the database lives on until the secondary has taken over",
     "boot": "as `power`; when the server is back its database starts by itself, before the mirror",
-    "umount": "somebody unmounts the directories of both nodes, and spoils the secondary's copy; then as `processes`",
+    "umount": "somebody unmounts the directories of both nodes, and spoils the standby's replica; then as `processes`",
 }
 CONTROL_KINDS = ("cable",)
 _BLACKOUTS = ("blackout", "sick copy")
@@ -114,7 +114,7 @@ class Killing:
         self.tally = Tally(database.name)
 
     def run(self, kills: int, is_time_over: Callable[[], bool], tell: Callable[[Killing], None]) -> None:
-        """All of it; afterwards both copies are equal. Raises what a broken mirror or database raises."""
+        """All of it; afterwards both replicas are equal. Raises what a broken mirror or database raises."""
         with self._phase("begin"):
             self._begin()
         for turn in range(1, kills + 1):
@@ -263,14 +263,14 @@ class Killing:
         self._primary.wait_in_sync()
 
     def _unmount(self) -> None:
-        """The mirror's file system and the cover. Then "junk" is written over what lies below."""
+        """The mirror's file system and the guard mount. Then "junk" is written over what lies below."""
         spoil = 'cd "$0" && find . -type f -size +8k | head -n 5 | while read -r name; do echo junk 1<>"$name"; done'
         for node in (self._primary, self._other):
             place = str(node.places["data"])
             subprocess.run(["umount", "-l", place], check=True)
             if node is self._other:
                 subprocess.run(["sh", "-c", spoil, place], check=True)
-        self._other.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
+        self._other.wait("told of it", lambda status: "was unguarded" in str(status["events"]))
         time.sleep(self._dice.uniform(0.0, 2 * _WORK_S))
 
     # ---- afterwards ----
@@ -341,8 +341,9 @@ class Killing:
             node.start()
 
     def _start_too_early(self, node: MirrorNode) -> None:
-        """As systemd does it: first the covers, then all services. The database finds no data, and changes none."""
-        assert [error for _, error in cover_all(node.state)] == [None] * len(node.places)
+        """As systemd does it: first the guard mounts, then all services. The database finds no data, and changes
+        none."""
+        assert [error for _, error in guard_all(node.state)] == [None] * len(node.places)
         self._early += 1
         scratch = self._nodes.base / f"early{self._early}"
         scratch.mkdir()
@@ -377,7 +378,7 @@ class Killing:
         self._database.stop()
 
     def _end(self) -> None:
-        """Rows that were there once are still there, and both copies are equal."""
+        """Rows that were there once are still there, and both replicas are equal."""
         self._stop()
         self._database.start(self._primary.data)
         for number in self._dice.sample(sorted(self._safe), min(20, len(self._safe))):

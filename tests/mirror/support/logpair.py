@@ -136,7 +136,7 @@ class LogPair:
         self.primary.do("go-alone")
 
     def part_in_sync(self) -> None:
-        """Make both copies equal, wait for an empty log, and then lose the peer."""
+        """Make both replicas equal, wait for an empty log, and then lose the peer."""
         self.fail_back()
         self.await_empty_log()
         self.part()
@@ -149,7 +149,7 @@ class LogPair:
         self.pair.primary = EngineProcess()
 
     def differences(self) -> list[str]:
-        """Between both copies, as a user of the directories sees them, but for what is excluded."""
+        """Between both replicas, as a user of the directories sees them, but for what is excluded."""
         return differences(self.backing, self.copy, skip=lambda path: excludes(self._excluded, path))
 
     def log(self) -> Bitmap:

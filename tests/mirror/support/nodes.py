@@ -34,9 +34,9 @@ from farmd.cli.mirror.render import summary
 from farmd.client import Client
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.mirror.reader import FILE, WANTED, load
-from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.covers import is_covered
-from farmd.mirror.datapath.directories import cover_all
+from farmd.mirror.datapath import guard_mounts
+from farmd.mirror.datapath.directories import guard_all
+from farmd.mirror.datapath.guard_mounts import is_guarded
 from farmd.mirror.datapath.mount_places import BACKING, fuse_point, mounts
 from farmd.model.nodes import NodeId
 from farmd.model.view import first_voter_set
@@ -97,22 +97,23 @@ class MirrorNode:
 
     @property
     def directories(self) -> list[Path]:
-        """What is in those directories now: as programs see them on the primary, else the copy below their covers.
+        """What is in those directories now: as programs see them on the primary, else the replica below their guard
+        mounts.
 
-        If the agent is stopped, this mounts the copies as the agent would.
+        If the agent is stopped, this mounts the replicas as the agent would.
         """
         folder = self.state / "m"
-        if is_covered(self.places["data"]) and not covers.own_mounts(folder) and not self.pids():
-            covers.open_copies(load(folder), folder)
+        if is_guarded(self.places["data"]) and not guard_mounts.own_mounts(folder) and not self.pids():
+            guard_mounts.open_replicas(load(folder), folder)
         below = self.backing
         return [
-            (below / name if self.several else below) if is_covered(place) else place
+            (below / name if self.several else below) if is_guarded(place) else place
             for name, place in self.places.items()
         ]
 
     @property
     def backing(self) -> Path:
-        """Where its agent writes to the copy."""
+        """Where its agent writes to the replica."""
         return mounts(self.state / "m") / BACKING
 
     @property
@@ -164,9 +165,9 @@ class MirrorNode:
             (self.run / "api.sock").unlink(missing_ok=True)
             self._farmd = None
 
-    def uncover(self) -> None:
+    def unguard(self) -> None:
         """As after a reboot: nothing that the mirror mounted is there any more. The node must be stopped."""
-        covers.uncover(load(self.state / "m"), self.state / "m")
+        guard_mounts.unguard(load(self.state / "m"), self.state / "m")
         (self.state / "m" / "covered-in").write_text("an earlier boot")
 
     def mount_second(self, kind: str, disk: Callable[[], Disk]) -> None:
@@ -218,7 +219,7 @@ class MirrorNode:
         return status
 
     def wait_in_sync(self, within_s: float = DEADLINE_S) -> dict[str, Any]:
-        """Until both copies are equal, as this node sees it."""
+        """Until both replicas are equal, as this node sees it."""
         return self.wait("in sync", lambda status: bool(status["in_sync"]), within_s)
 
     def start(self, within: tuple[str, ...] = ()) -> None:
@@ -302,11 +303,11 @@ class MirrorNode:
             disk.lose()
 
     def power_on(self) -> None:
-        """Its disk is there again and covered, as systemd does it; nothing of it runs."""
+        """Its disk is there again and guarded, as systemd does it; nothing of it runs."""
         assert self.disk is not None
         for disk in filter(None, (self.disk, self.wal_disk)):
             disk.mount()
-        assert [error for _, error in cover_all(self.state)] == [None] * len(self.places)
+        assert [error for _, error in guard_all(self.state)] == [None] * len(self.places)
 
     def end(self) -> None:
         """End farmd and the mirror's processes, as far as they run."""
@@ -319,7 +320,7 @@ class MirrorNode:
         """Remove its mounts, its network namespace and its disks."""
         for _ in range(4):
             subprocess.run(["umount", "-l", *map(str, self.places.values())], capture_output=True, check=False)
-        covers.close_copies(self.state / "m")
+        guard_mounts.close_replicas(self.state / "m")
         subprocess.run(["ip", "netns", "delete", self.netns], capture_output=True, check=False)
         try:
             if self.disk is not None:
@@ -468,7 +469,7 @@ class TwoNodes:
             witness.wait()
 
     def differences(self) -> list[str]:
-        """What both copies have unlike, in all directories, looked at from outside."""
+        """What both replicas have unlike, in all directories, looked at from outside."""
         copies = zip(self.one.directories, self.two.directories, strict=True)
         return [each for one, two in copies for each in differences(one, two)]
 
@@ -521,7 +522,7 @@ def mutated(folder: Path, lines: str) -> Iterator[None]:
 
 
 def begin(nodes: TwoNodes) -> tuple[MirrorNode, MirrorNode]:
-    """Promote the first node, and wait until both copies are equal. Returns the primary and the secondary."""
+    """Promote the first node, and wait until both replicas are equal. Returns the primary and the secondary."""
     nodes.one.ctl("promote", "--accept", "first")
     nodes.one.wait_in_sync()
     nodes.two.wait_in_sync()
@@ -536,7 +537,7 @@ def fail_over(primary: MirrorNode, secondary: MirrorNode) -> None:
 
 
 def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:
-    """Both copies are equal, by `verify` and looked at from outside. Without `primary`: whoever is it."""
+    """Both replicas are equal, by `verify` and looked at from outside. Without `primary`: whoever is it."""
     if primary is None:
         primary = next(node for node in nodes.nodes if node.status()["role"] == "primary")
     for node in (primary, nodes.two if primary is nodes.one else nodes.one):
@@ -544,6 +545,6 @@ def equal(nodes: TwoNodes, primary: MirrorNode | None = None) -> None:
     try:
         primary.ctl("verify")
     except Failed as error:
-        never(error.code == _UNHEALTHY and error.text, "verify finds that the copies differ")
+        never(error.code == _UNHEALTHY and error.text, "verify finds that the replicas differ")
         raise
-    never(nodes.differences(), "the copies differ")
+    never(nodes.differences(), "the replicas differ")

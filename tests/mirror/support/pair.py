@@ -164,7 +164,7 @@ class Pair:
             self.primary.do("attach", ours.fileno(), **order | ({"tls": tls[0]} if tls else {}))
 
     def await_acks(self) -> None:
-        """Until the copy has everything."""
+        """Until the replica has everything."""
         self.primary.do("await-acks", timeout_ms=int(DEADLINE_S * 1000))
 
     def __exit__(self, *_: object) -> None:

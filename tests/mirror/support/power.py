@@ -80,7 +80,7 @@ class Disk:
         command = ["losetup", "--associated", str(self.image)]
         while used := subprocess.run(command, capture_output=True, text=True, check=True).stdout:
             assert time.monotonic() < end, used
-            _unmount_copies(self._device, self.point)
+            _unmount_replicas(self._device, self.point)
             time.sleep(0.05)
 
 
@@ -186,8 +186,8 @@ def _places(process: Path, device: str, point: Path) -> list[str]:
     return [words[4] for words in reversed(_mounts(process)) if words[2] == device or words[4].startswith(f"{point}/")]
 
 
-def _unmount_copies(device: str, point: Path) -> None:
-    """Servers that were started meanwhile, perhaps by another test, have a copy of every mount."""
+def _unmount_replicas(device: str, point: Path) -> None:
+    """Servers that were started meanwhile, perhaps by another test, have a replica of every mount."""
     seen = {os.readlink("/proc/self/ns/mnt")}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):

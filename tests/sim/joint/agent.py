@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mirror of the joint simulator: the copies of `tests.sim.mirror`, on the farm's network and in the farm's time.
+"""The mirror of the joint simulator: the replicas of `tests.sim.mirror`, on the farm's network and in the farm's time.
 
 That simulator carries out the core's commands. Here the shipped agent asks the arbiter, and answers farmd.
 """
@@ -46,8 +46,8 @@ async def _nothing(*_: object) -> None:
     pass
 
 
-class Copies(World):
-    """Both copies. A cut holds frames back as TCP does, until a node gives the connection up."""
+class Replicas(World):
+    """Both replicas. A cut holds frames back as TCP does, until a node gives the connection up."""
 
     def __init__(self, seed: int, servers: list[Server]) -> None:
         mode = AckMode.BARRIER if seed % 4 == 3 else AckMode.STRICT
@@ -98,17 +98,17 @@ class Copies(World):
             self.server(host).commit()
 
 
-class CopySteps(History):
-    """The small steps of both copies. Only an application that runs begins operations."""
+class ReplicaSteps(History):
+    """The small steps of both replicas. Only an application that runs begins operations."""
 
     def __init__(self, seed: int, servers: list[Server]) -> None:
         super().__init__(seed)
-        self.world = self.copies = Copies(seed, servers)
+        self.world = self.replicas = Replicas(seed, servers)
         self.random, self.hosts = self.world.random, list(self.world.hosts.values())
 
     def go_on(self, now_ns: int) -> None:
         """Some milliseconds pass. An agent that has work takes many steps in them."""
-        world = self.copies
+        world = self.replicas
         world.now_ns = now_ns
         for host in self.hosts:
             its = world.server(host).agent
@@ -124,7 +124,7 @@ class CopySteps(History):
                 its.carried_out(world.last[1])
 
     def _application(self, host: Host) -> None:
-        self.world.busy = self.copies.server(host).service.has_files and self.random.random() < 0.5
+        self.world.busy = self.replicas.server(host).service.has_files and self.random.random() < 0.5
         super()._application(host)
 
 
@@ -139,12 +139,12 @@ class _Peer:
     barred = failure = ""
 
     def __init__(self, server: Server) -> None:
-        self._server, self._copy = server, server.copy
+        self._server, self._replica = server, server.replica
         self.handlers: dict[str, Callable[[Message], None]] = {}
 
     @property
     def session(self) -> int | None:
-        return self._copy.data_path.session if self._copy.data_path else None
+        return self._replica.data_path.session if self._replica.data_path else None
 
     @property
     def control(self) -> _Peer | None:
@@ -152,20 +152,20 @@ class _Peer:
 
     @property
     def hello(self) -> Hello | None:
-        return self._copy.core._state.peer_hello if self._copy.core and self.control else None
+        return self._replica.core._state.peer_hello if self._replica.core and self.control else None
 
     async def wait_for_message(self) -> None:
-        heard_ns = self._server.world.steps.copies.heard_ns
-        before = self.session, heard_ns[self._copy]
-        while before == (self.session, heard_ns[self._copy]):  # noqa: ASYNC110
+        heard_ns = self._server.world.steps.replicas.heard_ns
+        before = self.session, heard_ns[self._replica]
+        while before == (self.session, heard_ns[self._replica]):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
     def say(self, message: Message) -> None:
-        if self._copy.data_path is not None:
-            self._copy.data_path.say(cast(Any, message))
+        if self._replica.data_path is not None:
+            self._replica.data_path.say(cast(Any, message))
 
     def drop(self, why: str) -> None:
-        self._copy.world.notice(self._copy)
+        self._replica.world.notice(self._replica)
 
 
 class SimAgent(agent.Agent):
@@ -178,12 +178,12 @@ class SimAgent(agent.Agent):
         self.events, self.on_event = deque(maxlen=1), lambda _: None
         self.promotion_times, self.is_mounting = PromotionTimes(), False
         self._requests, self._mount_error, self._tasks = {}, None, Tasks()
-        host = server.copy
+        host = server.replica
         vars(self).update(
             post=host.tell,
             peer=_Peer(server),
             primary=SimpleNamespace(
-                **dict.fromkeys(("stats", "keep_covered", "refuse_if_moved"), _nothing),
+                **dict.fromkeys(("stats", "keep_guarded", "refuse_if_moved"), _nothing),
                 last_stats={},
                 data_path_pid=0,
                 is_mounted=True,
@@ -229,7 +229,7 @@ class SimAgent(agent.Agent):
             await asyncio.sleep(self.server.world.random.uniform(0.05, 0.3))
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        self.is_mounting = any(isinstance(command, do.StartServing) for command in self.server.copy.commands)
+        self.is_mounting = any(isinstance(command, do.StartServing) for command in self.server.replica.commands)
         return {} if what == "pulse" else await self.calls.answer(what, arguments)
 
 

@@ -39,7 +39,7 @@ def cut_off(history: JointHistory) -> None:
 
 
 def link_cut(history: JointHistory) -> None:
-    """The two lose each other, and both reach the third vote."""
+    """The two lose each other, and both reach the tiebreaker."""
     history.cut(*(server.host.id for server in history.world.pair))
     history.wait(5)
     history.commits(*history.world.pair)
@@ -49,7 +49,7 @@ def link_cut(history: JointHistory) -> None:
 def all_cables_out(history: JointHistory) -> None:
     """Until the primary steps down. The register may have granted its claim, and nobody has heard that."""
     primary, world = history.primary, history.world
-    primary.copy.world.notice(primary.copy)
+    primary.replica.world.notice(primary.replica)
     history.wait(history.random.uniform(0.0, 0.06))
     for server in world.servers:
         history.cut(server.host.id)
@@ -69,7 +69,7 @@ def daemons_hang(history: JointHistory) -> None:
 
 
 def farmd_wakes_as_secondary(history: JointHistory) -> None:
-    """The primary is replaced while its farmd hangs. Its copy is secondary before farmd hears of that."""
+    """The primary is replaced while its farmd hangs. Its replica is secondary before farmd hears of that."""
     lost = history.primary
     assert lost.farmd is not None
     lost.farmd.freeze(9 * SECOND)
@@ -128,7 +128,7 @@ def farmd_starts_as_secondary(history: JointHistory) -> None:
     history.cut(lost.host.id)
     history.commits(lost.other)
     world.network.cut.clear()
-    history.until(lambda: world.steps.roles() is not None, "the copies do not get in sync", 20)
+    history.until(lambda: world.steps.roles() is not None, "the replicas do not get in sync", 20)
     world.stall(lost.host.id, 3 * SECOND)
     lost.crash(lost.farmd)
     lost.start_farmd()
@@ -155,7 +155,7 @@ def lost_during_handover(history: JointHistory) -> None:
     primary = history.primary
     primary.order(lambda daemon: daemon.module.swap())
     history.wait(0.01)
-    primary.copy.world.notice(primary.copy)
+    primary.replica.world.notice(primary.replica)
     _goes_on_alone(history)
     primary.crash(primary.farmd)
     history.wait(4)
@@ -169,8 +169,8 @@ def back_again(history: JointHistory) -> None:
     swap(history)
 
 
-def old_copy_starts_first(history: JointHistory) -> None:
-    """After a power cut of everything the newest copy comes last."""
+def old_replica_starts_first(history: JointHistory) -> None:
+    """After a power cut of everything the newest replica comes last."""
     newest = _goes_on_alone(history)
     for server in history.world.servers:
         server.power_off()
@@ -181,8 +181,8 @@ def old_copy_starts_first(history: JointHistory) -> None:
     history.commits(newest, within_s=15)
 
 
-def old_copy_gets_the_vote(history: JointHistory) -> None:
-    """The two start without their link, and the one with the newest copy reaches the store later."""
+def old_replica_gets_the_vote(history: JointHistory) -> None:
+    """The two start without their link, and the one with the newest replica reaches the store later."""
     newest = _goes_on_alone(history)
     newest.power_off()
     history.cut(newest.host.id)
@@ -193,7 +193,7 @@ def old_copy_gets_the_vote(history: JointHistory) -> None:
     history.commits(newest, within_s=15)
 
 
-def stopped_with_newest_copy(history: JointHistory) -> None:
+def stopped_with_newest_replica(history: JointHistory) -> None:
     """The module is stopped where its newest data are, and that server's agent starts anew."""
     newest = _goes_on_alone(history)
     newest.order(lambda daemon: daemon.keeper.command("stop"))

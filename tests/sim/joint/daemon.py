@@ -17,7 +17,7 @@ from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.engine.requests import request_of
 from farmd.cluster.protocol.core import Node
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.daemon.membership.third_vote import ThirdVoteController
+from farmd.daemon.membership.tiebreaker import TiebreakerController
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.shares import ModuleShares
@@ -62,13 +62,13 @@ class SimDaemon:
         self.module = pairs[NAME] = self.keeper.placement
         lockout = cast(Any, SimpleNamespace(may_be_alone=partial(asyncio.sleep, 0, True)))
         change = cast(Any, SimpleNamespace(may_ask=partial(asyncio.sleep, 0, True)))
-        self.votes = ThirdVoteController(config, engine, lockout, change, lambda: self.module.is_for_peer)
+        self.votes = TiebreakerController(config, engine, lockout, change, lambda: self.module.is_for_peer)
         for work in (
             eligibility.run,
             self._begin,
             shares.run,
             mirrors.run,
-            *([self.votes.run] if config.third_vote else []),
+            *([self.votes.run] if config.tiebreaker else []),
         ):
             process.start(work())
 
@@ -110,7 +110,7 @@ class SimEngine(EngineClient):
         deadline_ns, peers = host.deadline_ns and host.clock.local(host.deadline_ns), map(PeerReport.of, status.peers)
         return EngineReport(
             *(now_ns, 0, BootId(host.boots), "", status.phase, status.exclusive, view, status.started),
-            *(status.started_ns or now_ns, deadline_ns, host.planes, tuple(peers), (), {}),
+            *(status.started_ns or now_ns, deadline_ns, host.bitmaps, tuple(peers), (), {}),
         )
 
     async def _answer(self, what: str, arguments: dict[str, Any]) -> Message:
@@ -119,7 +119,9 @@ class SimEngine(EngineClient):
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
             count, is_commanded = arguments["there"], arguments["ordered"]
-            world.hinder(host.id, arguments["group"], count, Unavailability.NOT_WELL, is_commanded=is_commanded)
+            world.mark_unavailable(
+                host.id, arguments["group"], count, Unavailability.NOT_WELL, is_commanded=is_commanded
+            )
         elif "until_ns" in arguments:
             world._execute(host, node.vote(now_ns, arguments["until_ns"]))
         return {"wanted": self._server.wants_vote, "boot": host.boots}

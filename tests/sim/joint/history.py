@@ -2,7 +2,7 @@
 """One history of the joint simulator: a database is added, suffers, and must come back without a word of anybody.
 
 It fails with `Violation` when two servers answer clients or acknowledge alone, when one answers with old data, or
-when a copy is promoted that lacks a commit. It fails with `Stuck` when the faults are over and nobody commits.
+when a replica is promoted that lacks a commit. It fails with `Stuck` when the faults are over and nobody commits.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class JointHistory:
         first = self.world.pair[0]
         for server in self.world.servers:
             server.power_on()
-        self.until(lambda: first.copy.phase is MirrorPhase.WAITING, "the mirror does not start", 5)
+        self.until(lambda: first.replica.phase is MirrorPhase.WAITING, "the mirror does not start", 5)
         first.order(lambda daemon: daemon.module.promote("first"))
         self.settle()
 
@@ -76,7 +76,7 @@ class JointHistory:
             server.service.is_broken = server.has_slow_disk = False
             server.power_on()
         self.healed_s.append(self.until(self._has_healed(world.now_ns), "nobody commits by itself"))
-        self.until(self._is_well, "the copies do not get in sync")
+        self.until(self._is_well, "the replicas do not get in sync")
 
     def _has_healed(self, since_ns: int) -> Callable[[], bool]:
         def has_healed() -> bool:
@@ -89,7 +89,7 @@ class JointHistory:
     def _is_well(self) -> bool:
         roles = self.world.steps.roles()
         is_new = self._has_healed(self.world.now_ns - SECOND // 2)()
-        return is_new and roles is not None and roles[0] is self.primary.copy and self.primary.answers
+        return is_new and roles is not None and roles[0] is self.primary.replica and self.primary.answers
 
     def start_stopped(self) -> None:
         """People take back their own orders."""
@@ -192,7 +192,7 @@ class JointHistory:
         for server in self.world.pair:
             server.order(lambda daemon: daemon.keeper.command("start"))
         self.wait(1)
-        self.until(self._is_well, "the copies do not stay in sync")
+        self.until(self._is_well, "the replicas do not stay in sync")
         lost = self.primary
         lost.power_off()
         self.commits(lost.other)
@@ -211,7 +211,7 @@ def storms(history: JointHistory) -> None:
 
 @contextmanager
 def formed(seed: int, third: Third | None = None) -> Iterator[JointHistory]:
-    """A database that serves, with both copies in sync. A failure shows the servers' events."""
+    """A database that serves, with both replicas in sync. A failure shows the servers' events."""
     world = JointWorld(seed, third or list(Third)[seed % 3])
     with patched(surroundings(world.random)):
         try:

@@ -14,7 +14,7 @@ from farmd.base.errors import FarmError
 from farmd.cluster.protocol import serving
 from farmd.cluster.protocol.memory.leases import Lease
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.third_vote import ThirdVote, VoteRecord
+from farmd.cluster.protocol.tiebreaker import Tiebreaker, VoteRecord
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import replica
@@ -28,7 +28,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import VoterSet
 from farmd.modules import takeover
 from farmd.modules.machine import ModuleCommand, ModuleMachine
-from farmd.modules.takeover import AllowApplication, CopyRole, PairCommand, PairSeen, TakeoverMachine
+from farmd.modules.takeover import AllowApplication, PairCommand, PairSeen, ReplicaRole, TakeoverMachine
 from farmd.registers import majority
 from farmd.registers.majority import Answers
 from farmd.registers.voter import Voter, VoterAnswer, VoterAsk
@@ -47,8 +47,8 @@ class JointMutant(StrEnum):
     NO_FENCE = "membership: an engine keeps the connections of a database that has moved"
     OLD_VIEW = "membership: a database's group opens again after a gap in the lease, though a voter has restarted"
     ANY_GAP = "membership: after each gap in the lease a database's group waits for farmd"
-    HASTY_VOTE = "third vote: taken while the other server's grant lasts"
-    VOTE_KEPT = "third vote: a server without the data keeps it"
+    HASTY_VOTE = "tiebreaker: taken while the other server's grant lasts"
+    VOTE_KEPT = "tiebreaker: a server without the data keeps it"
     ANY_CLAIM = "register: every claim is granted"
     MINORITY = "register: one voter is enough"
     VALUE_IN_MEMORY = "register: a voter answers before its disk has the value"
@@ -56,7 +56,7 @@ class JointMutant(StrEnum):
     NOT_ASKED = "farmd: a primary asks for the clients without reading the register"
     VOUCHES_BLINDLY = "farmd: it goes by a view that the engine doubts if the register is away"
     ONLY_REGISTER = "farmd: it does not ask the other server if the register is away"
-    ONLY_NEWER = "agent: a copy that follows the new primary does not count as replaced"
+    ONLY_NEWER = "agent: a replica that follows the new primary does not count as replaced"
     HANDED_BACK = "agent: the primary does not hear that the old application may still run"
     LATE_IS_DEAD = "farmd: an agent that answers late is taken for ended"
     NOT_STOPPED = "module machine: the application runs on where it is not allowed"
@@ -67,7 +67,7 @@ class JointMutant(StrEnum):
     NOT_NEEDED = "takeover machine: a server on which the module is stopped keeps the newest data to itself"
 
 
-_extend, _learn, _answer = Lease._extend, ThirdVote._learn, Voter.answer
+_extend, _learn, _answer = Lease._extend, Tiebreaker._learn, Voter.answer
 _is_replaced = AgentCalls._is_replaced
 _advance, _fail, _poll = ModuleMachine._advance, ModuleMachine.fail, TakeoverMachine.poll
 
@@ -80,7 +80,7 @@ def _doubts_always(state: State) -> None:
     state.vouched = state.vouched if state.written_deadline_ns else frozenset()
 
 
-def _seen_long_ago(self: ThirdVote, now_ns: int, record: VoteRecord) -> None:
+def _seen_long_ago(self: Tiebreaker, now_ns: int, record: VoteRecord) -> None:
     _learn(self, now_ns, record)
     self._seen_ns = NEVER_NS
 
@@ -153,12 +153,12 @@ HUNTS: dict[JointMutant, Hunt] = {
         _with((serving, "note_renewal", lambda _: None)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
     ),
     _M.ANY_GAP: Hunt(_with((serving, "note_renewal", _doubts_always)), aimed.blink_without_farmd, Third.NODE, _STUCK),
-    _M.HASTY_VOTE: Hunt(_with((ThirdVote, "_learn", _seen_long_ago)), aimed.link_cut, Third.STORE, _TWO_KERNELS),
+    _M.HASTY_VOTE: Hunt(_with((Tiebreaker, "_learn", _seen_long_ago)), aimed.link_cut, Third.STORE, _TWO_KERNELS),
     _M.VOTE_KEPT: Hunt(
-        _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_copy_gets_the_vote, Third.STORE, _STUCK
+        _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_replica_gets_the_vote, Third.STORE, _STUCK
     ),
     _M.ANY_CLAIM: Hunt(
-        _with((arbiters, "decide", _grants)), aimed.old_copy_starts_first, Third.NODE, "without a synced write"
+        _with((arbiters, "decide", _grants)), aimed.old_replica_starts_first, Third.NODE, "without a synced write"
     ),
     _M.MINORITY: Hunt(
         _with(
@@ -169,7 +169,7 @@ HUNTS: dict[JointMutant, Hunt] = {
         "both nodes acknowledge alone",
     ),
     _M.VALUE_IN_MEMORY: Hunt(
-        _with((Voter, "answer", _writes_nothing)), aimed.old_copy_starts_first, Third.WITNESS, _STUCK
+        _with((Voter, "answer", _writes_nothing)), aimed.old_replica_starts_first, Third.WITNESS, _STUCK
     ),
     _M.ALONE_UNASKED: Hunt(
         partial(of_mirror.mutated, of_mirror.Mutant.ALONE_BEFORE_CAS),
@@ -200,7 +200,7 @@ HUNTS: dict[JointMutant, Hunt] = {
         "taken away and came back",
     ),
     _M.LATE_IS_DEAD: Hunt(
-        _with((replica, "_ROLES", replica._ROLES | {"silent": CopyRole.AWAY})),
+        _with((replica, "_ROLES", replica._ROLES | {"silent": ReplicaRole.AWAY})),
         aimed.agent_is_late,
         Third.STORE,
         "the application was ended",
@@ -213,7 +213,7 @@ HUNTS: dict[JointMutant, Hunt] = {
     _M.NOT_TOLD: Hunt(_with((TakeoverMachine, "poll", _without_edge)), aimed.power_cut, Third.NODE, _STUCK),
     _M.LONELY: Hunt(_with((takeover, "BOOT_PATIENCE_S", 1e9)), JointHistory.lose_primary, Third.STORE, _STUCK),
     _M.NOT_NEEDED: Hunt(
-        _with((TakeoverMachine, "_is_needed", lambda *_: False)), aimed.stopped_with_newest_copy, Third.STORE, _STUCK
+        _with((TakeoverMachine, "_is_needed", lambda *_: False)), aimed.stopped_with_newest_replica, Third.STORE, _STUCK
     ),
 }
 

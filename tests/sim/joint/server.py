@@ -31,10 +31,10 @@ from farmd.registers.store import ANSWER_S, RegisterStore, StoredValue
 from farmd.registers.voter_json import answer_data, read_ask
 from farmd.registers.voters import VoterConnections, VotersStore
 from tests.sim.host import Host, Service
-from tests.sim.joint.agent import CopySteps, SimAgent
+from tests.sim.joint.agent import ReplicaSteps, SimAgent
 from tests.sim.joint.daemon import NAME, AgentLine, SimDaemon
 from tests.sim.joint.process import Process, block_on, call, may_fail, running
-from tests.sim.mirror.world import Host as Copy
+from tests.sim.mirror.world import Host as Replica
 from tests.sim.registers import VoterDisk
 from tests.sim.world import MS, SECOND, SIM_FAST, Farm, Violation, World
 
@@ -55,7 +55,7 @@ port = 5432
 
 
 class Third(StrEnum):
-    """Who has the third vote, and keeps the register."""
+    """Who has the tiebreaker's vote, and keeps the register."""
 
     NODE = "node"
     WITNESS = "witness"
@@ -92,7 +92,7 @@ class SimService(ModuleProbe):
 
     @property
     def has_files(self) -> bool:
-        return self._server.copy.serves and self.files_ns == self._server.mounted_ns
+        return self._server.replica.serves and self.files_ns == self._server.mounted_ns
 
     def end(self) -> None:
         self.files_ns = None
@@ -106,7 +106,7 @@ class SimService(ModuleProbe):
         server = self._server
         if self.runs:
             return
-        if server.copy.serves:
+        if server.replica.serves:
             self.files_ns = server.mounted_ns
         await asyncio.sleep(server.world.random.uniform(0.02, 0.4))
         if self.is_broken or not self.has_files:
@@ -151,7 +151,7 @@ class Server:
         self.service = SimService(self)
         self.wants_vote = False
         self.has_slow_disk = False
-        """Its agent takes long to say how the copy is."""
+        """Its agent takes long to say how the replica is."""
         self.boots = self.mounted_ns = self.commit_ns = 0
         # On its disk:
         self.memory = ModuleMemory(group="sim")
@@ -164,7 +164,7 @@ class Server:
         return self.world.pair[1 - self.host.id]
 
     @property
-    def copy(self) -> Copy:
+    def replica(self) -> Replica:
         return self.world.steps.hosts[self.host.id]
 
     @property
@@ -209,7 +209,7 @@ class Server:
             self.tell("fault", "crash", "agent")
             process.kill()
             self.agent = None
-            self.copy.world.crash(self.copy, power=False)
+            self.replica.world.crash(self.replica, power=False)
             while self.lines:
                 self.lines.pop().lost.set()
 
@@ -217,7 +217,7 @@ class Server:
         self.crash(self.farmd)
         self.crash(self.agent_process)
         if self in self.world.pair:
-            self.copy.disk.power_loss(self.world.random)
+            self.replica.disk.power_loss(self.world.random)
         if self.system is not None:
             self.system.kill()
         self.system = None
@@ -332,7 +332,7 @@ class JointWorld(World):
         self.servers = [Server(self, host) for host in self.hosts.values()]
         self.pair = self.servers[:2]
         self.mirrors = [cast(MirrorConfig, mirror_of(one.config, one.config.modules[0], Path())) for one in self.pair]
-        self.steps = CopySteps(seed, self.pair)
+        self.steps = ReplicaSteps(seed, self.pair)
         self.stored: dict[str, StoredValue] = {}
         self.outside = Process(self, self.hosts[NodeId(0)].clock, self.servers[0])
         self.at(0, self._pulse)
@@ -391,13 +391,13 @@ class JointWorld(World):
         self.at(self.now_ns + self.random.randrange(2 * MS, 14 * MS), self._pulse)
 
     def judge(self) -> None:
-        """What clients must never see. `World` and the mirror's ledger judge the kernels and the copies."""
+        """What clients must never see. `World` and the mirror's ledger judge the kernels and the replicas."""
         if all(server.answers for server in self.pair):
             raise Violation("both servers answer clients")
         for server in self.pair:
             if server.has_old_answers:
                 raise Violation(f"node{server.host.id} answers clients with old data")
-            if server.service.runs and server.copy.serves and not server.service.has_files:
+            if server.service.runs and server.replica.serves and not server.service.has_files:
                 raise Violation("an application goes on after its files were taken away and came back")
 
 

@@ -13,7 +13,7 @@ from farmd.base import waiting
 from farmd.base.files.writer import PatientWriter
 from farmd.channel.keys import Keys
 from farmd.checks import watch
-from farmd.daemon.membership import third_vote
+from farmd.daemon.membership import tiebreaker
 from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.network import firewall
@@ -62,7 +62,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
     shared: Any = rng
     return [
         (time, "monotonic", _now_s),
-        (third_vote, "boot_ns", lambda: running().clock.local(running().world.now_ns)),
+        (tiebreaker, "boot_ns", lambda: running().clock.local(running().world.now_ns)),
         (asyncio, "run_coroutine_threadsafe", run_coroutine_threadsafe),
         (waiting, "_PHASE_S", rng.random()),
         (watch, "random", shared),
@@ -70,8 +70,8 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (voters, "random_bits", lambda: rng.getrandbits(64)),
         # The lines to voters, store and agent.
         (voters._VoterConnection, "_talk", lambda line, question: here().ask_voter(line.voter, question)),
-        (third_vote, "in_loose_thread", asyncio.to_thread),
-        (third_vote, "RenewingStore", lambda *_: here().world.store_for(running())),
+        (tiebreaker, "in_loose_thread", asyncio.to_thread),
+        (tiebreaker, "RenewingStore", lambda *_: here().world.store_for(running())),
         (process, "Line", AgentLine),
         (process, "reap", _nothing),
         (process, "state_of", lambda _: "D" if rng.random() < 0.5 else "S"),
@@ -80,7 +80,7 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (memory, "save", _save),
         (memory, "boot_id", lambda: str(here().boots)),
         (PatientWriter, "do", lambda _, action: action()),
-        (third_vote.Marks, "read", lambda _: third_vote.Marks()),
+        (tiebreaker.Marks, "read", lambda _: tiebreaker.Marks()),
         (Keys, "check", lambda *_: None),
         (status, "why_unwritable", lambda *_: ""),
         (readiness, "why_unwritable", lambda *_: ""),

@@ -35,7 +35,7 @@ from farmd.mirror.protocol.commands import (
     StopServing,
     Verify,
 )
-from farmd.mirror.protocol.events import CopyIsIntact, Flushed, PeerLost, Recovered
+from farmd.mirror.protocol.events import Flushed, PeerLost, Recovered, ReplicaIsIntact
 from tests.sim.mirror.datapath import SimDataPath
 from tests.sim.mirror.jobs import checkpoint, resync, verify
 from tests.sim.mirror.ledger import Violation
@@ -54,8 +54,8 @@ def think(host: Host) -> bool:
         host.commands.extend(core.handle(host.world.now_ns, event))
         if isinstance(event, PeerLost):
             host.commands.append(LossHandled())
-        if isinstance(event, CopyIsIntact) and core.record.consistent and host.half_synced:
-            raise Violation(f"node {host.me} takes a half-synced copy for whole")
+        if isinstance(event, ReplicaIsIntact) and core.record.consistent and host.half_synced:
+            raise Violation(f"node {host.me} takes a half-synced replica for whole")
         return True
     if host.world.now_ns >= core.next_wakeup_ns():
         host.commands.extend(core.tick(host.world.now_ns))
@@ -166,9 +166,9 @@ def _mark_unsynced_data(host: Host, data_path: SimDataPath) -> None:
 
 
 def _still_whole(host: Host) -> None:
-    """If the last resync did not change anything, the copy is what it was."""
+    """If the last resync did not change anything, the replica is what it was."""
     if host.before is not None:
-        host.tell(CopyIsIntact(host.before, from_snapshot=False))
+        host.tell(ReplicaIsIntact(host.before, from_snapshot=False))
 
 
 def _recover(host: Host) -> None:
@@ -185,6 +185,6 @@ def _promoted(host: Host) -> None:
     data_path.mount(host.world.random.choice(BOUNDS))
     host.world.counts["promotions"] += 1
     if host.half_synced:
-        raise Violation(f"node {host.me} serves a half-synced copy")
+        raise Violation(f"node {host.me} serves a half-synced replica")
     strict = host.world.mode is AckMode.STRICT
     host.world.ledger.check_promotion(f"node {host.me}", host.disk, strict=strict)

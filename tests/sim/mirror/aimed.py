@@ -166,7 +166,7 @@ def torn(history: History) -> Script:
     """The target's agent stalls when the resync has overwritten something, and then its power goes (rule 5).
 
     The arbiter cannot be reached. So the register stays at the old generation, and only the target's record shows that
-    its copy is not to be trusted.
+    its replica is not to be trusted.
     """
     world = history.world
     first, second = _pair(history)
@@ -318,7 +318,7 @@ def rot(history: History) -> Script:
         struck = history.random.choice((first, second))
         world.crash(struck, power=True)
         world.rotten = False
-        # The good copy serves on: nothing helps if it stays away.
+        # The good replica serves on: nothing helps if it stays away.
         world.power_on(struck)
         yield from _take_over(history, first)
     yield lambda: not world.rotten

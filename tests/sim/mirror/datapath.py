@@ -321,7 +321,7 @@ class SimDataPath:
     # ---- the stream ----
 
     def attach(self) -> None:
-        """Both copies are equal, and no change is under way: from now on each goes to both."""
+        """Both replicas are equal, and no change is under way: from now on each goes to both."""
         assert self.log is not None
         self.state = MountState.PAIRED
         self._reported.clear()

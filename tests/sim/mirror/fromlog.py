@@ -187,7 +187,7 @@ class ResyncReceiver:
         self._files.go_on()
 
     def apply(self, data: bytes) -> bool:
-        """Apply one frame. Returns whether it has changed the copy."""
+        """Apply one frame. Returns whether it has changed the replica."""
         self.socket.arrived.append(data)
         try:
             self._files.go_on()

@@ -123,7 +123,7 @@ def make_room(data_path: SimDataPath) -> Job:
 
 
 def verify(data_path: SimDataPath, session: int, *, repair: bool) -> Job:
-    """Compare both copies while changes are frozen, and make them equal if that was ordered."""
+    """Compare both replicas while changes are frozen, and make them equal if that was ordered."""
     host = data_path.host
     try:
         yield from data_path.freeze()

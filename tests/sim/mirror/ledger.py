@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Remembers what was acknowledged to applications, and checks that a promoted copy has it."""
+"""Remembers what was acknowledged to applications, and checks that a promoted replica has it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ class Violation(AssertionError):
 class Ledger:
     """For each cell the newest version that was acknowledged and the newest that was synced.
 
-    It also knows which version each version replaced. A copy keeps a version if it has this one or a later one built on
-    it.
+    It also knows which version each version replaced. A replica keeps a version if it has this one or a later one built
+    on it.
     """
 
     def __init__(self) -> None:

@@ -61,7 +61,7 @@ class Mutant(StrEnum):
     FAILURE_FORGOTTEN = "what a broken resync took is not sent again"
     NO_INHERITANCE = "a new primary does not log what it had received and not flushed (rule 4)"
     # In the shipped order of a resync's steps.
-    STALE_COPY = "the last round of a resync runs while changes go on"
+    STALE_REPLICA = "the last round of a resync runs while changes go on"
     SETTLED_IN_CACHE = "differences leave the log when the peer has applied them, not when its disk has them"
     ACK_BEFORE_SWITCH = "`Done` is said while the primary still acknowledges alone (rule 6)"
     THAWED_EARLY = "changes go on before the stream is attached"
@@ -291,7 +291,7 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.TARGET_UNSYNCED: [(LogResyncTarget, "_confirm", _never_durable)],
     Mutant.PATH_UNMARKED: [(LogResync, "_mark", _nothing)],
     Mutant.STRAY_NAME_KEPT: [(LogResyncTarget, "_keep_only", _nothing)],
-    Mutant.STALE_COPY: [(log_resync, "resync_steps", _without(ResyncStep.FREEZE))],
+    Mutant.STALE_REPLICA: [(log_resync, "resync_steps", _without(ResyncStep.FREEZE))],
     Mutant.SETTLED_IN_CACHE: [(log_resync, "resync_steps", _without(ResyncStep.SYNC_DISKS))],
     Mutant.ACK_BEFORE_SWITCH: [(log_resync, "resync_steps", _without(ResyncStep.ATTACH))],
     Mutant.THAWED_EARLY: [(log_resync, "resync_steps", _thawed_early)],

@@ -264,7 +264,7 @@ class History:
         self.script = None
 
     def settle(self) -> None:
-        """All faults end. Some node must become primary, the copies must get equal, and no operation may hang."""
+        """All faults end. Some node must become primary, the replicas must get equal, and no operation may hang."""
         world = self.world
         world.cut = world.lazy = world.hold_late = world.hold_readings = False
         for host in self.hosts:
@@ -277,7 +277,7 @@ class History:
         self.run(lambda: (self._in_sync() or self._promote(asked)) and self._quiet(), "operations hang")
         one, two = self.hosts
         if one.disk.content != two.disk.content:
-            raise Violation("the copies differ although they are in sync")
+            raise Violation("the replicas differ although they are in sync")
 
     def _promote(self, asked: list[Host]) -> bool:
         """While no node is primary, order one node after the other to become it. Always returns False."""

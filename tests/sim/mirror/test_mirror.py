@@ -102,7 +102,7 @@ CATCHING_SEEDS = {
     Mutant.SENT_TOO_MUCH: 0,
     Mutant.FAILURE_FORGOTTEN: 27,
     Mutant.NO_INHERITANCE: 263,
-    Mutant.STALE_COPY: 0,
+    Mutant.STALE_REPLICA: 0,
     Mutant.SETTLED_IN_CACHE: 21,
     Mutant.ACK_BEFORE_SWITCH: 0,
     Mutant.THAWED_EARLY: 0,
@@ -152,7 +152,7 @@ def survives_a_lost_register(seed: int) -> bool:
 
     history.run(renewed, "the register stays blank")
     world.power_on(roles[1])
-    history.run(lambda: history.roles() is not None, "the copies are not in sync")
+    history.run(lambda: history.roles() is not None, "the replicas are not in sync")
     dies = roles[seed % 3 == 0]
     world.crash(dies, power=True)
     if dies is roles[0]:
@@ -172,7 +172,7 @@ def test_a_node_that_is_restored_from_a_snapshot_gets_what_it_lacks(was_primary:
 def test_without_the_tally_a_restored_node_passes_for_in_sync() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Hello, "is_restored", lambda *_: False)
-        with pytest.raises(Violation, match="the copies differ"):
+        with pytest.raises(Violation, match="the replicas differ"):
             test_a_node_that_is_restored_from_a_snapshot_gets_what_it_lacks(was_primary=False)
 
 

@@ -35,7 +35,8 @@ def test_who_does_what_status_says_gets_a_primary(batch: int) -> None:
 
 
 def _left_alone(seed: int) -> History:
-    """A pair that is new or has been through a storm. Copies may be given up or distrusted, and a node may be down."""
+    """A pair that is new or has been through a storm. Replicas may be given up or distrusted, and a node may be
+    down."""
     history = History(seed)
     world, dice = history.world, history.random
     if dice.random() < 0.95:
@@ -77,8 +78,10 @@ def _follow_status(history: History, seed: int) -> list[str]:
         read.append(f"node {host.me}: {texts[host]}")
         assert len(read) <= MOST_ADVICE, f"seed {seed}: the steps lead nowhere: {read}"
         host, refusal = _do(history, host, texts[host])
-        is_copy_lost = any(each.core is not None and not each.core.record.consistent for each in history.hosts)
-        if is_copy_lost and refusal.endswith("--accept stale"):  # Only the arbiter knows that the lost copy was newer.
+        is_replica_lost = any(each.core is not None and not each.core.record.consistent for each in history.hosts)
+        if is_replica_lost and refusal.endswith(
+            "--accept stale"
+        ):  # Only the arbiter knows that the lost replica was newer.
             refusal = _order(history, host, Promote(Accept.STALE))
         assert not refusal, f"seed {seed}: the step is refused: {read}"
     return read

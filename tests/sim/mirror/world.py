@@ -84,11 +84,11 @@ class Host:
     slow: bool = False
     """Flushes do not end."""
     repairing: bool = False
-    """A repair of the peer's copy is under way, or was cut. Survives crashes."""
+    """A repair of the peer's replica is under way, or was cut. Survives crashes."""
     half_synced: bool = False
-    """A resync has begun to overwrite this copy, and the record has not said "up to date" since."""
+    """A resync has begun to overwrite this replica, and the record has not said "up to date" since."""
     before: MirrorRecord | None = None
-    """The record that this copy had before a resync, until that changes something. It is on the disk."""
+    """The record that this replica had before a resync, until that changes something. It is on the disk."""
     register: Register = field(default_factory=Register)
     """This node's own register, if the arbiter is the operator's."""
     late: deque[tuple[int, MirrorMessage]] = field(default_factory=deque)
@@ -103,7 +103,7 @@ class Host:
         self.repairing = begins
 
     def invalidate_old_record(self) -> None:
-        """The peer is about to change this copy: it is not what it was any more."""
+        """The peer is about to change this replica: it is not what it was any more."""
         self.before = None
 
     def trusted_journal(self) -> Bitmap:
@@ -391,7 +391,9 @@ class World:
         """A verify has ended. It must find a difference if and only if a block has changed by itself."""
         self.counts["verified"] += 1
         if bool(differences) != self.rotten:
-            raise Violation(f"a verify found {differences} differences" + (" in a rotten copy" if self.rotten else ""))
+            raise Violation(
+                f"a verify found {differences} differences" + (" in a rotten replica" if self.rotten else "")
+            )
         self.rotten = False
 
     def serving(self) -> bool:

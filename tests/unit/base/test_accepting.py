@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 from starlette.responses import PlainTextResponse
 
-from farmd.base.net.accepting import MAX_STRANGERS, Acceptor
+from farmd.base.net.accepting import MAX_UNAUTHENTICATED, Acceptor
 from farmd.base.net.httpd import ClientLimits, HttpServer
 
 
@@ -53,7 +53,7 @@ def test_a_crowd_of_strangers_keeps_no_other_host_out(listener: socket.socket) -
         acceptor = Acceptor(listener, let_in)
         acceptor.begin()
         honest = await connect(listener, "127.0.0.1")
-        async with crowd(listener, 3 * MAX_STRANGERS) as strangers:
+        async with crowd(listener, 3 * MAX_UNAUTHENTICATED) as strangers:
             cut_off = await loop.sock_recv(strangers[0], 16)
             await loop.sock_sendall(honest, b"?")
             answer = await loop.sock_recv(honest, 16)

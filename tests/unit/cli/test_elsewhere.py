@@ -95,11 +95,11 @@ def test_the_verdict_in_json_knows_the_other_nodes(nodes, capsys, standby, codes
 def test_what_a_person_must_decide_is_shown_with_its_server(
     nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    says(nodes["node2"], SECOND | {"state": "WAIT", "waits_for": "this copy is old", "way_out": "Run this"})
+    says(nodes["node2"], SECOND | {"state": "WAIT", "waits_for": "this replica is old", "way_out": "Run this"})
     nodes[None].status().data["members"][2]["state"] = "failed"
     status(SESSION)
     said = lines(capsys)
-    assert said[2:4] == ["!! module db waits: node2's copy is old [module-waits]", "-> On node2: Run this"]
+    assert said[2:4] == ["!! module db waits: node2's replica is old [module-waits]", "-> On node2: Run this"]
     assert "db node3 mirror unknown - - - node3 is failed" in said
     nodes["node3"].status.assert_not_called()
 

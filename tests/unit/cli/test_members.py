@@ -81,7 +81,7 @@ class Cluster:
 
     def compare_configuration(self, *, remove: str) -> None:
         if remove == "node2":
-            raise Refused("node node2", "module db has a copy of its data there", "Replace it")
+            raise Refused("node node2", "module db has a replica of its data there", "Replace it")
 
     def drain(self, *_: object, **_how: object) -> None:
         raise AssertionError("it has lost its clients, and stays a member")
@@ -123,7 +123,7 @@ def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(cluster, st
 
 
 def test_a_server_that_cannot_be_removed_keeps_its_clients(cluster):
-    with pytest.raises(Refused, match="module db has a copy"):
+    with pytest.raises(Refused, match="module db has a replica"):
         members.remove(Session.from_environment(), "node2", force=True)
 
 
@@ -141,13 +141,13 @@ def test_a_server_cannot_prevent_its_removal_by_closing_its_port(cluster, monkey
 
 
 @pytest.mark.parametrize("order", ["third-vote", "voters"])
-def test_a_removal_says_that_two_servers_need_a_third_vote(cluster, order, monkeypatch, capsys):
-    problems = [{"text": "the two servers have no third vote", "next_step": "Choose a store", "order": order}]
+def test_a_removal_says_that_two_servers_need_a_tiebreaker(cluster, order, monkeypatch, capsys):
+    problems = [{"text": "the two servers have no tiebreaker", "next_step": "Choose a store", "order": order}]
     monkeypatch.setattr(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
     members.remove(Session.from_environment(), "node3")
-    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
+    assert "the two servers have no tiebreaker. Choose a store" in capsys.readouterr().err
 
 
 def test_a_server_whose_vote_is_needed_is_not_made_to_leave(cluster, monkeypatch):
@@ -361,11 +361,11 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
     monkeypatch.setattr(network, "is_behind_router", lambda _: False)
-    problem = {"text": "the two servers have no third vote", "next_step": "Choose a store", "order": "third-vote"}
+    problem = {"text": "the two servers have no tiebreaker", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock(follow=Session(Path()).follow)
     session.client().status().data = {"phase": "serving", "problems": [problem]}
     init.join(session, "192.0.2.11", "token")
-    assert "the two servers have no third vote. Choose a store" in capsys.readouterr().err
+    assert "the two servers have no tiebreaker. Choose a store" in capsys.readouterr().err
 
 
 def test_a_revision_that_waits_for_a_majority_says_so(

@@ -23,11 +23,11 @@ from farmd.findings.catalogue.health import MIRRORS_NOT_IN_SYNC, VERIFY_FOUND_DI
 from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE
 from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.host.launch import PlainProcesses
-from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.datapath.directories import namespace_warnings
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.datapath.removal import remove
+from farmd.mirror.datapath.replica_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
 from farmd.model.generation import Generation
@@ -93,7 +93,7 @@ def test_what_create_says_for_the_other_node_is_right(ctl, tmp_path, more):
         (("--arbiter", "me"), 2, "names no store"),
     ],
 )
-def test_a_mistake_is_reported_and_changes_nothing(ctl, tmp_path, more, code, said):
+def test_an_error_is_reported_and_changes_nothing(ctl, tmp_path, more, code, said):
     assert said in ctl(*_create(tmp_path, *more), code=code).err
     assert not (tmp_path / "mirrors").exists()
     assert list((tmp_path / "data").iterdir()) == []
@@ -169,7 +169,7 @@ def test_a_mirror_that_does_not_run_is_shown_and_named(ctl, tmp_path):
 
 
 @pytest.mark.parametrize("has_snapshot", [True, False])
-def test_a_half_synced_copy_is_not_removed_without_force(ctl, tmp_path, has_snapshot):
+def test_a_half_synced_replica_is_not_removed_without_force(ctl, tmp_path, has_snapshot):
     ctl(*_create(tmp_path))
     folder = tmp_path / "mirrors/db"
     (folder / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
@@ -188,7 +188,7 @@ def test_a_half_synced_copy_is_not_removed_without_force(ctl, tmp_path, has_snap
         assert f"{kept}," in warnings
 
 
-def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(ctl, tmp_path):
+def test_a_removal_warns_of_a_replica_that_may_be_old_or_damaged(ctl, tmp_path):
     ctl(*_create(tmp_path))
     folder = tmp_path / "mirrors/db"
     (folder / BEFORE).parent.mkdir()
@@ -199,9 +199,9 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(ctl, tmp_path):
         return check_removal(load(folder), folder, force=False)
 
     assert warnings(replace(whole, was_primary=True)) == ""
-    assert "the only current copy" in warnings(replace(whole, peer_stale=True))
-    assert "this copy lacks" in warnings(whole)
-    assert "this copy lacks" in warnings(replace(whole, peer_stale=True)), "as after a claim that was denied"
+    assert "the only current replica" in warnings(replace(whole, peer_stale=True))
+    assert "this replica lacks" in warnings(whole)
+    assert "this replica lacks" in warnings(replace(whole, peer_stale=True)), "as after a claim that was denied"
     (folder / BEFORE).write_bytes(encode_slot(whole, 0))  # The resync has changed nothing yet.
     assert warnings(replace(whole, consistent=False)) == warnings(whole)
     FlagFile(folder / UNTRUSTED).set()
@@ -211,7 +211,7 @@ def test_a_removal_warns_of_a_copy_that_may_be_old_or_damaged(ctl, tmp_path):
     assert "the last verify found differences" in warnings(whole)
 
 
-def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(ctl, tmp_path):
+def test_a_mirror_with_an_error_in_its_file_hides_no_other(ctl, tmp_path):
     ctl(*_create(tmp_path))
     path = tmp_path / "mirrors/broken/mirror.toml"
     path.parent.mkdir()
@@ -222,7 +222,7 @@ def test_a_mirror_with_a_mistake_in_its_file_hides_no_other(ctl, tmp_path):
     assert f"{path}:" in ctl("mirror", "start", "broken", code=9).err
 
 
-def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(ctl, tmp_path, farm):
+def test_a_directory_without_its_guard_mount_is_named_even_if_the_file_has_an_error(ctl, tmp_path, farm):
     def said() -> list[str]:
         shown = asyncio.run(Mirrors(farm.mirrors, PlainProcesses(), Mock()).show())
         farm.backend.current["mirrors"] = cast(list[MirrorData], shown.data)
@@ -230,14 +230,14 @@ def test_a_directory_without_its_cover_is_named_even_if_the_file_has_a_mistake(c
         return [ctl("mirror", "status").out, str(shown.problems), str(findings)]
 
     ctl(*_create(tmp_path))
-    assert not any("not covered" in text for text in said()), "it was never started"
+    assert not any("not guarded" in text for text in said()), "it was never started"
     folder = tmp_path / "mirrors/db"
     (folder / "record").touch()
     remember(folder, load(folder))
     (folder / FILE).write_text("no = [")
 
     for text in said():
-        assert f"{tmp_path}/data is not covered" in text
+        assert f"{tmp_path}/data is not guarded" in text
     assert f"db  node 1  STOPPED  {folder / FILE}" in said()[0]
 
 

@@ -46,7 +46,7 @@ def test_an_edit_of_another_file_is_named(tmp_path: Path) -> None:
         refuse_other_edits(session(ClusterFiles("[farm]\n", {}, WEB)), config, "db")
 
 
-def test_a_module_with_a_mistake_can_be_removed(tmp_path: Path) -> None:
+def test_a_module_with_an_error_can_be_removed(tmp_path: Path) -> None:
     """It may have been copied there by hand, and blocks every other change."""
     (tmp_path / AUTHORITY).touch()
 
@@ -81,7 +81,7 @@ def server(tmp_path, monkeypatch):
     return server
 
 
-def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, Any]:
+def replica(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, Any]:
     """A mirror's status; `newer` None: the peer does not answer."""
     return {"role": role, "generation": "7-a", "newer": newer, "in_sync": in_sync, "peer": {"connected": bool(newer)}}
 
@@ -89,17 +89,20 @@ def copy(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str, An
 @pytest.mark.parametrize(
     ("status", "where"),
     [
-        (copy("secondary", "neither", in_sync=True), "the other server"),
-        (copy("waiting", "neither"), "the server that ran it last"),
-        (copy("waiting", None) | {"generation": "0"}, "the server that ran it last"),
+        (replica("secondary", "neither", in_sync=True), "the other server"),
+        (replica("waiting", "neither"), "the server that ran it last"),
+        (replica("waiting", None) | {"generation": "0"}, "the server that ran it last"),
         ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
-        (copy("primary", None) | {"split": True}, "the server that ran it last"),
-        (copy("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}}, "the server that ran it last"),
-        (copy("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
-        (copy("primary", None), "this server"),
-        (copy("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other server"),
-        (copy("waiting", "this"), "this server"),
-        (copy("waiting", "peer"), "the other server"),
+        (replica("primary", None) | {"split": True}, "the server that ran it last"),
+        (
+            replica("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}},
+            "the server that ran it last",
+        ),
+        (replica("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
+        (replica("primary", None), "this server"),
+        (replica("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other server"),
+        (replica("waiting", "this"), "this server"),
+        (replica("waiting", "peer"), "the other server"),
     ],
 )
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
@@ -131,15 +134,15 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
         assert said.endswith(": systemctl start nginx\n")
 
 
-def test_a_database_is_not_removed_where_nobody_knows_whether_its_copy_is_the_newest() -> None:
+def test_a_database_is_not_removed_where_nobody_knows_whether_its_replica_is_the_newest() -> None:
     with raises_kind(PEER_MAY_BE_NEWER, module="db"):
-        advice_after_removal(DATABASE, copy("waiting", None))
+        advice_after_removal(DATABASE, replica("waiting", None))
 
 
 @pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the server that ran it before")])
 def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
     new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
-    status = copy("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
+    status = replica("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
     said = advice_after_removal(DATABASE | {"first_on": first_on}, status)
     assert f"run this on {where}, as the other server never got a copy" in said
     assert "image" not in said
@@ -155,19 +158,19 @@ def test_a_module_is_not_stopped_for_a_removal_that_no_majority_can_agree_to() -
 
 
 def test_a_removal_without_the_secondary_warns_that_the_module_cannot_be_added_again() -> None:
-    assert "cannot add the module again" in advice_after_removal(DATABASE, copy("primary", None))
-    assert "cannot add the module again" not in advice_after_removal(DATABASE, copy("primary", "neither"))
+    assert "cannot add the module again" in advice_after_removal(DATABASE, replica("primary", None))
+    assert "cannot add the module again" not in advice_after_removal(DATABASE, replica("primary", "neither"))
 
 
 @pytest.mark.parametrize("services", [[], ["db"]])
 def test_the_server_with_the_data_is_named_before_the_mirror_ends(server, tmp_path, capsys, services):
     server.client().module().node = "node1"
     server.client().module().data |= {"peer": "node2", "services": services}
-    server.client().mirrors().data = {"mirrors": [copy("primary", None) | {"name": "db"}]}
+    server.client().mirrors().data = {"mirrors": [replica("primary", None) | {"name": "db"}]}
     server.change.side_effect = SystemExit  # A power cut.
     with pytest.raises(SystemExit):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
-    assert "use the data on node1, as the copy on node2 lacks" in capsys.readouterr().err
+    assert "use the data on node1, as the replica on node2 lacks" in capsys.readouterr().err
 
 
 FULL = FarmError("node3", "No space left on device", "Make room")
@@ -204,10 +207,12 @@ def test_a_full_disk_on_another_server_leaves_no_new_module(server, tmp_path):
         ("secondary", None, ""),
     ],
 )
-def test_a_removal_judges_the_copies_after_the_stop(server, monkeypatch, capsys, tmp_path, was, newer, where):
+def test_a_removal_judges_the_replicas_after_the_stop(server, monkeypatch, capsys, tmp_path, was, newer, where):
     server.client().module().node = "this server"
-    copies = copy(was, "neither", in_sync=True), copy("waiting", newer)
-    monkeypatch.setattr("farmd.operations.module_remove._my_copy", lambda client, _: copies[client.order_module.called])
+    replicas = replica(was, "neither", in_sync=True), replica("waiting", newer)
+    monkeypatch.setattr(
+        "farmd.operations.module_remove._my_replica", lambda client, _: replicas[client.order_module.called]
+    )
     with nullcontext() if where else raises_kind(PEER_MAY_BE_NEWER):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
     assert server.change.called == bool(where)

@@ -172,7 +172,7 @@ def test_a_removed_server_does_not_call_the_others_failed() -> None:
     assert "failed" not in shown(status).lower()
 
 
-@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current copy yet"), ("light", "on this server only")])
+@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current replica yet"), ("light", "on this server only")])
 def test_alone_is_explained(mode: str, end: str) -> None:
     module = {"name": "db", "mode": mode, "state": "ALONE", "readiness": "Ready", "trouble": "", "waits_for": ""}
     assert condition(cast(ModuleData, module | {"checks": []})).endswith(end)

@@ -185,7 +185,7 @@ def test_strings_and_comments_do_not_count_for_limits():
     assert tables(text) == {"a": f'"{much}', "b": f"'{much}'", "c": f'""{much}', "d": [1.5] * 20}
 
 
-def test_only_so_many_mistakes_are_reported():
+def test_only_so_many_errors_are_reported():
     with pytest.raises(ConfigError) as caught:
         parse_module("".join(f"key{number} = 1\n" for number in range(500)), PATH)
 

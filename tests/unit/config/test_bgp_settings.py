@@ -10,7 +10,7 @@ import pytest
 from farmd.base.errors import ConfigError
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.schema import FarmFile
-from farmd.config.farm.validation import mistakes
+from farmd.config.farm.validation import validation_errors
 from farmd.config.schema_errors import read_shape
 from tests.unit.farms import parse
 
@@ -54,5 +54,5 @@ def test_only_the_filter_can_bring_one_vip_to_two_owners(delivery, places) -> No
         f'protocol = "tcp"\nport = {port}\n'
         for name, port in (("db", 5432), ("cache", 6379))
     )
-    found = mistakes(read_shape(FarmFile, text, PATH), "node1", ["db", "cache"])
+    found = validation_errors(read_shape(FarmFile, text, PATH), "node1", ["db", "cache"])
     assert [one.path for one in found] == places

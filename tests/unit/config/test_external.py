@@ -85,7 +85,7 @@ def test_a_vip_may_be_a_nodes_own_address_only_where_nothing_filters() -> None:
         ),
     ],
 )
-def test_mistakes_have_their_place(text: str, problem: str) -> None:
+def test_errors_have_their_place(text: str, problem: str) -> None:
     assert any(problem in found for found in problems(text)), problems(text)
 
 

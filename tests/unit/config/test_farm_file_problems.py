@@ -174,7 +174,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("old", "new", "expected"), CASES, ids=[case[2][:50] for case in CASES])
-def test_one_mistake_gives_one_problem(old: str, new: str, expected: str) -> None:
+def test_one_error_gives_one_problem(old: str, new: str, expected: str) -> None:
     text = GOOD.replace(old, new, 1)
     assert text != GOOD
 

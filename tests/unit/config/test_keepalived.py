@@ -157,7 +157,7 @@ def test_a_file_from_windows_reads_like_a_clean_one(imported, encoding):
         ("", 0),
     ],
 )
-def test_a_mistake_has_its_place(imported, text, line):
+def test_an_error_has_its_place(imported, text, line):
     with pytest.raises(ConfigError) as caught:
         imported(text)
     assert caught.value.problems[0].line == line

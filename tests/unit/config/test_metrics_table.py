@@ -55,7 +55,7 @@ def test_an_address_that_is_written_out(text: str, address: str, port: int) -> N
         ('listn = "127.0.0.1:4805"', 'Did you mean "listen"'),
     ],
 )
-def test_a_mistake_is_found_at_its_place(line: str, cause: str) -> None:
+def test_an_error_is_found_at_its_place(line: str, cause: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse(f"[metrics]\n{line}\n")
     (problem,) = caught.value.problems

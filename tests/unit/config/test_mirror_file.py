@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A mirror's file: written and read back, and every mistake in it named by line and column."""
+"""A mirror's file: written and read back, and every error in it named by line and column."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _where(text: str) -> list[tuple[int, int, str]]:
         (_lines([{"path": "/a", "image_bytes": 5}]), "image_bytes = 5", "16 MiB"),
     ],
 )
-def test_a_mistake_is_named_by_its_line_and_column(text: str, at: str, cause: str) -> None:
+def test_an_error_is_named_by_its_line_and_column(text: str, at: str, cause: str) -> None:
     ((line, column, said),) = _where(text)
     offset = text.index(at) + (at.index("= ") + 2 if "= " in at else 0)
     assert cause in said
@@ -136,7 +136,7 @@ def test_a_directory_is_in_one_mirror_only(tmp_path: Path) -> None:
     assert clash(replace(GOOD, name="other", directories=(Directory("/srv/db2"),)), tmp_path) is None
 
 
-def test_all_mistakes_are_named_at_once_and_broken_toml_by_its_place() -> None:
+def test_all_errors_are_named_at_once_and_broken_toml_by_its_place() -> None:
     assert len(_where(_lines(node=3, ack="later", listen="x"))) == 3
     ((line, _, said),) = _where('name = "db"\nnode = \n')
     assert line == 2

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`module.toml`: what it means, every mistake with its place, and what it adds to the farm."""
+"""`module.toml`: what it means, every error with its place, and what it adds to the farm."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ def test_each_kind_of_check_has_its_usual_consequence(check: str, kind: CheckKin
         ('services = ["a"]\n[settings.a]\n"Nice=" = "5"', 3, 11, "is not a setting of a service"),
     ],
 )
-def test_a_mistake_has_its_place(text: str, line: int, column: int, cause: str) -> None:
+def test_an_error_has_its_place(text: str, line: int, column: int, cause: str) -> None:
     with pytest.raises(ConfigError) as caught:
         read(text)
 

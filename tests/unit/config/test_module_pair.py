@@ -124,9 +124,9 @@ def test_two_servers_without_a_third_leave_it_to_a_person() -> None:
     assert mirror.arbiter == "operator"
 
 
-async def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> None:
+async def test_two_servers_with_a_tiebreaker_ask_its_store(tmp_path: Path) -> None:
     config = farm(PAIR)
-    two = replace(config, members=config.members[:2], third_vote=f"file:{tmp_path}")
+    two = replace(config, members=config.members[:2], tiebreaker=f"file:{tmp_path}")
     mirror = mirror_of(two, config.modules[0], KEYS)
     assert mirror is not None
 
@@ -135,7 +135,7 @@ async def test_two_servers_with_a_third_vote_ask_its_store(tmp_path: Path) -> No
     answer = await arbiter.claim(Claim(before, Generation(1, 7), ClaimReason.START), requested=True)
     assert answer.granted
     assert (await arbiter.read()).generation == Generation(1, 7)
-    store = mirror_of(replace(two, third_vote="https://store.example/votes"), config.modules[0], KEYS)
+    store = mirror_of(replace(two, tiebreaker="https://store.example/votes"), config.modules[0], KEYS)
     assert store is not None
     assert check(store).arbiter == "https://store.example/votes"
 
@@ -233,7 +233,7 @@ def test_several_directories_are_told_apart_by_their_whole_path() -> None:
         ('directories = ["/srv/db"]', '"directories" means nothing in mode "farm"'),
     ],
 )
-def test_a_mistake_in_its_file_is_named(wrong: str, said: str) -> None:
+def test_an_error_in_its_file_is_named(wrong: str, said: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_module(wrong, Path("/m/db/module.toml"))
 
@@ -257,7 +257,8 @@ def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
     ],
 )
 def test_a_mirror_keeps_its_numbers_and_its_port(old: str, new: str, kind, values) -> None:
-    """1. Somebody adds a module again, on its other node. 2. After its next restart no copy would know its record."""
+    """1. Somebody adds a module again, on its other node. 2. After its next restart no replica would know its
+    record."""
     with raises_kind(kind, **values):
         rules.check(Proposal(Via.DIFF, farm(PAIR), farm(PAIR.replace(old, new))))
 

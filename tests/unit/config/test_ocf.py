@@ -87,7 +87,7 @@ def test_an_agent_may_be_named_as_under_pacemaker(spelling: str) -> None:
         (FULL.replace("routes_vip = true", "routes_vip = true\nfall = 3"), 19, "means nothing"),
     ],
 )
-def test_a_mistake_has_its_place_and_next_step(tmp_path: Path, text: str, line: int, words: str) -> None:
+def test_an_error_has_its_place_and_next_step(tmp_path: Path, text: str, line: int, words: str) -> None:
     with pytest.raises(ConfigError) as caught:
         reviewed(tmp_path, text)
     problem = caught.value.problems[-1]

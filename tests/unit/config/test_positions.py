@@ -7,7 +7,7 @@ from pathlib import Path as FilePath
 
 import pytest
 
-from farmd.config.positions import EntryPart, Mistake, Path, Place
+from farmd.config.positions import EntryPart, Path, Place, ValidationError
 from farmd.config.toml_text import config_error
 
 TEXT = """\
@@ -27,7 +27,7 @@ limits.high = 9
 
 
 def find(text, path, part):
-    (problem,) = config_error([Mistake(path, "", "", part)], text, FilePath("farm.toml")).problems
+    (problem,) = config_error([ValidationError(path, "", "", part)], text, FilePath("farm.toml")).problems
     return Place(problem.line, problem.column)
 
 

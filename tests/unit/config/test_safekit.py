@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""SafeKit's packages: what their words mean here, every mistake with its place, and files that mean harm."""
+"""SafeKit's packages: what their words mean here, every error with its place, and files that mean harm."""
 
 from __future__ import annotations
 
@@ -187,7 +187,7 @@ def test_two_packages_for_mirrors_stand_side_by_side_in_a_farm_of_three(tmp_path
         ('async="second"', 'syncat="0 3 * * *"', 9, "not at certain hours"),
     ],
 )
-def test_a_mistake_in_a_mirror_has_its_place(old: str, new: str, line: int, cause: str) -> None:
+def test_an_error_in_a_mirror_has_its_place(old: str, new: str, line: int, cause: str) -> None:
     text = MIRROR.replace('dir="/srv/db"', 'dir=""') if old == "srv/db" else MIRROR.replace(old, new)
     with pytest.raises(ConfigError) as caught:
         read(text)
@@ -220,7 +220,7 @@ def test_a_mistake_in_a_mirror_has_its_place(old: str, new: str, line: int, caus
         ("if (tcp.web", "if (remote.web", 28, "which only modules of mode mirror have"),
     ],
 )
-def test_a_mistake_has_its_place(old: str, new: str, line: int, cause: str) -> None:
+def test_an_error_has_its_place(old: str, new: str, line: int, cause: str) -> None:
     macros = {} if "empty" in cause else {"VIP": "192.0.2.100"}
     with pytest.raises(ConfigError) as caught:
         read(SHOP.replace(old, new), **macros)

@@ -34,7 +34,7 @@ def _if_fails(status):
         members=tuple(Member(node, one["name"], Role(one["role"]), (), 100) for node, one in members.items()),
         voters=those(lambda one: one["voter"]),
         groups=tuple(Group(index, name) for index, name in enumerate(status["groups"])),
-        third_vote=next((one["store"] for one in status.get("third_vote", ())), ""),
+        tiebreaker=next((one["store"] for one in status.get("third_vote", ())), ""),
     )
     view = replace(
         farms.view(),

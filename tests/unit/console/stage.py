@@ -136,9 +136,9 @@ class Cluster:
         others = [one for one in self.said[node].get("modules", []) if one["name"] != name]
         self.said[node]["modules"] = [*others, ModuleData(**data | more)]  # type: ignore[typeddict-item]
         if mode == "mirror":
-            self._copy(node, name, state)
+            self._replica(node, name, state)
 
-    def _copy(self, node: str, name: str, state: str) -> None:
+    def _replica(self, node: str, name: str, state: str) -> None:
         """The mirror below a module in this state."""
         peer = str(11 + NODES.index(_PAIRS[name][_PAIRS[name][0] == node]))
         role = {"PRIM": "primary", "ALONE": "primary", "SECOND": "secondary"}.get(state, "waiting")
@@ -189,7 +189,7 @@ def calm(_: Cluster) -> None:
 
 
 def dead(cluster: Cluster) -> None:
-    """A server that had the copy of a database is gone."""
+    """A server that had the replica of a database is gone."""
     cluster.lose("node1")
     cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
     at = utc_text(datetime.now(UTC) - timedelta(seconds=_LOST_S))
@@ -216,7 +216,7 @@ def dead(cluster: Cluster) -> None:
 
 
 def unsafe(cluster: Cluster) -> None:
-    """The server with the newest data of a database is gone, and the other copy is old."""
+    """The server with the newest data of a database is gone, and the other replica is old."""
     cluster.lose("node2")
     why = "its replica is not up to date: node2 has newer data"
     cluster.have("node1", "shopdb", "mirror", "WAIT", "NotReady", waits_for=why)
@@ -265,7 +265,7 @@ class Stage(Site):
         )
         super().__init__(folder, paths)
         self.loss = "stale"
-        """What has to be accepted before an old copy serves."""
+        """What has to be accepted before an old replica serves."""
         self.cluster = Cluster()
         SCENES[scene](self.cluster)
         self.farm.name = next(iter(self.cluster.said))
@@ -273,7 +273,7 @@ class Stage(Site):
         self.farm.log.append("module.ready", "website is ready", {})
 
     async def _command(self, request: Request) -> Operation:
-        """An old copy serves only if somebody accepts the loss."""
+        """An old replica serves only if somebody accepts the loss."""
         place, body = {"node": self.farm.name, **request.path_params}, await request.json()
         self.commands.append({**place, **body})
         if place.get("verb") == "prim" and body.get("accept") != self.loss:

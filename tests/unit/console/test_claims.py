@@ -38,7 +38,7 @@ def read(site: Stage) -> Read:
     return lambda path: asyncio.run(story(path))
 
 
-def change_copies(cluster: Cluster, *nodes: str, **report: Any) -> None:
+def change_replicas(cluster: Cluster, *nodes: str, **report: Any) -> None:
     for node in nodes:
         cast(dict[str, Any], cluster.said[node]["mirrors"][0]).update(report)
 
@@ -72,7 +72,7 @@ def without_module(cluster: Cluster, name: str) -> None:
 def test_only_a_strict_mirror_has_every_write(
     cluster: Cluster, read: Read, ack: str, said: str, has_module: bool
 ) -> None:
-    change_copies(cluster, "node2", ack=ack)  # The primary's mode counts.
+    change_replicas(cluster, "node2", ack=ack)  # The primary's mode counts.
     if not has_module:
         without_module(cluster, "shopdb")
     page = words(read("/modules/shopdb" if has_module else "/mirrors/shopdb"))
@@ -109,11 +109,11 @@ def test_two_silent_servers_may_have_a_mirror_that_no_other_knows(cluster: Clust
     assert answers(read("/"))[1] == "Nothing is known of the data on node3, node4"
 
 
-def test_a_copy_that_may_be_stale_is_not_said_to_have_the_data(cluster: Cluster, read: Read) -> None:
-    """A stale copy is consistent, too."""
+def test_a_replica_that_may_be_stale_is_not_said_to_have_the_data(cluster: Cluster, read: Read) -> None:
+    """A stale replica is consistent, too."""
     cluster.lose("node2")
     cluster.have("node1", "shopdb", "mirror", "WAIT", "NotReady")
-    change_copies(cluster, "node1", consistent=True)
+    change_replicas(cluster, "node1", consistent=True)
     for path in ("/", "/modules/shopdb"):
         assert answers(read(path))[1] == "The newest data may be on node2"
 
@@ -129,16 +129,16 @@ def test_a_copy_that_may_be_stale_is_not_said_to_have_the_data(cluster: Cluster,
         ({"role": "primary", "serving": True, "split": True}, {"split": True}, "It is not known which replica"),
     ],
 )
-def test_of_two_copies_only_the_newest_is_named(
+def test_of_two_replicas_only_the_newest_is_named(
     cluster: Cluster, read: Read, first: dict[str, Any], second: dict[str, Any], said: str
 ) -> None:
     for node, report in (("node1", first), ("node2", second)):
         cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady")
-        change_copies(cluster, node, consistent=True, **report)
+        change_replicas(cluster, node, consistent=True, **report)
     assert said in words(read("/"))
 
 
-def test_a_ready_copy_is_not_safe_if_the_primary_has_gone_on_alone(cluster: Cluster, read: Read) -> None:
+def test_a_ready_replica_is_not_safe_if_the_primary_has_gone_on_alone(cluster: Cluster, read: Read) -> None:
     cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
     page = read("/modules/shopdb")
     assert answers(page)[1] == "A replica is missing"
@@ -146,7 +146,7 @@ def test_a_ready_copy_is_not_safe_if_the_primary_has_gone_on_alone(cluster: Clus
 
 
 def test_data_on_a_disk_in_trouble_is_not_called_safe(cluster: Cluster, read: Read) -> None:
-    change_copies(cluster, "node1", has_disk_trouble=True, trouble="this node's disk hangs")
+    change_replicas(cluster, "node1", has_disk_trouble=True, trouble="this node's disk hangs")
     for path in ("/", "/modules/shopdb"):
         assert answers(read(path))[1] == "A replica of shopdb is in trouble"
 
@@ -206,7 +206,7 @@ def test_nothing_is_taken_over_without_a_majority(cluster: Cluster, read: Read) 
         assert "If one more is lost, all nodes stop serving." in page
 
 
-def test_two_servers_without_a_third_vote_need_each_other(cluster: Cluster, read: Read) -> None:
+def test_two_servers_without_a_tiebreaker_need_each_other(cluster: Cluster, read: Read) -> None:
     keep_two(cluster, "exclusive")
     for name in ("website", "shopdb", "report-job"):
         assert "If one more is lost, all nodes stop serving." in read(f"/modules/{name}")
@@ -237,7 +237,7 @@ def test_no_takeover_is_promised_that_needs_a_person(cluster: Cluster, read: Rea
         cluster.have("node1", "shopdb", "mirror", "SECOND", "Ready", takeover="manual")
         assert "shopdb stays here" in read("/order/drain?node=node2")
     else:
-        change_copies(cluster, "node1", "node2", arbiter="operator")
+        change_replicas(cluster, "node1", "node2", arbiter="operator")
     said = "It stops until a person makes node1 primary"
     page = read("/nodes/node2")
     assert answers(page)[1] == "If it fails, shopdb may stop"

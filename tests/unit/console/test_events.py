@@ -42,10 +42,10 @@ def test_what_runs_on_one_server_at_a_time_is_never_reported_of_two_at_once() ->
 def test_a_server_that_speaks_of_itself_is_named() -> None:
     log = [
         event(1, "mirror.alone", "shopdb: this node goes on alone", mirror="shopdb"),
-        event(2, "mirror.verified", "shopdb: this copy is equal", mirror="shopdb"),
+        event(2, "mirror.verified", "shopdb: this replica is equal", mirror="shopdb"),
     ]
     found = eventlist.lines(seen(node1=[], node2=log))
-    assert [one.text for one in found] == ["shopdb: node2's copy is equal", "shopdb: node2 goes on alone"]
+    assert [one.text for one in found] == ["shopdb: node2's replica is equal", "shopdb: node2 goes on alone"]
 
 
 def test_the_latest_are_what_people_did_and_what_became_of_it_not_its_steps() -> None:

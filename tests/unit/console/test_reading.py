@@ -17,7 +17,7 @@ from farmd.config.farm import reader
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
 from farmd.console.seen import Seen
 from farmd.console.views.add_vip import with_ports
-from farmd.console.views.editor import mistakes
+from farmd.console.views.editor import validation_errors
 from farmd.console.views.timeline import NodeHistory, chart
 from farmd.findings.catalogue import kinds_by_code
 from farmd.findings.catalogue.console import TYPED_VIP_INVALID
@@ -161,9 +161,9 @@ async def test_only_an_admin_adds_a_vip_and_a_refused_form_keeps_its_text(tmp_pa
     assert site.commands == []
 
 
-def test_only_mistakes_of_the_edited_file_have_lines():
+def test_only_errors_of_the_edited_file_have_lines():
     places = [("/etc/farmd/farm.toml", 2), ("farm.toml", 1), ("modules/db/module.toml", 1), ("farm.toml", 9)]
     error = ConfigError(tuple(Problem(file, line, 1, "wrong", "Mend it") for file, line in places))
-    assert [(one.line, one.text) for one in mistakes(error, "a\n b")] == [(2, "b"), (1, "a"), (0, ""), (0, "")]
-    assert [one.line for one in mistakes(error, "a\n b", "db")] == [0, 0, 1, 0]
-    assert [one.line for one in mistakes(error, "a\n b", "web")] == [0, 0, 0, 0]
+    assert [(one.line, one.text) for one in validation_errors(error, "a\n b")] == [(2, "b"), (1, "a"), (0, ""), (0, "")]
+    assert [one.line for one in validation_errors(error, "a\n b", "db")] == [0, 0, 1, 0]
+    assert [one.line for one in validation_errors(error, "a\n b", "web")] == [0, 0, 0, 0]

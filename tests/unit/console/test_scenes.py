@@ -51,7 +51,9 @@ async def test_three_answers_come_first(tmp_path: Path, scene: str, path: str, s
         ("dead", "/order/drain?node=node2", "Leave it on afterwards: only this node has the newest data of shopdb"),
     ],
 )
-async def test_no_takeover_is_promised_without_a_current_copy(tmp_path: Path, scene: str, path: str, said: str) -> None:
+async def test_no_takeover_is_promised_without_a_current_replica(
+    tmp_path: Path, scene: str, path: str, said: str
+) -> None:
     site = Stage(tmp_path, scene)
     await site.sign_in("admin")
     assert said in words((await site.browse("GET", path))[1])
@@ -132,19 +134,19 @@ async def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
     site = Stage(tmp_path, "calm")
     text = "module shopdb is stopped on this node, so it would not take over"
     _problem(site, "node1", text, "Run `farmctl module start shopdb`", order="start")
-    _problem(site, "node2", "mirror shopdb: this copy is odd", "See `farmctl mirror status shopdb`", order="look")
+    _problem(site, "node2", "mirror shopdb: this replica is odd", "See `farmctl mirror status shopdb`", order="look")
     await site.sign_in("admin")
     page = words((await site.browse("GET", "/"))[1])
     assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
-    assert "What is wrong What is wrong Mirror shopdb: node2's copy is odd See shopdb" in unescape(page)
+    assert "What is wrong What is wrong Mirror shopdb: node2's replica is odd See shopdb" in unescape(page)
     assert "farmctl" not in page
 
 
-async def test_a_copy_that_catches_up_needs_nobody(tmp_path: Path) -> None:
+async def test_a_replica_that_catches_up_needs_nobody(tmp_path: Path) -> None:
     site = Stage(tmp_path, "calm")
     site.cluster.have("node1", "shopdb", "mirror", "SECOND", "Transient")
-    for copy in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
-        copy["role"] = "target"
+    for replica in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
+        replica["role"] = "target"
     _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl mirror status shopdb`")
     await site.sign_in("admin")
     for path in ("/", "/modules/shopdb"):
@@ -221,7 +223,7 @@ async def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp
 
 
 @pytest.mark.parametrize("loss", ["stale", "inconsistent"])
-async def test_an_old_copy_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
+async def test_an_old_replica_serves_only_if_an_administrator_accepts_the_loss(tmp_path: Path, loss: str) -> None:
     site = Stage(tmp_path, "unsafe")
     site.loss = loss
     href = "/order/prim?modules=shopdb&node=node1"
@@ -295,8 +297,8 @@ async def test_a_new_mirror_asks_whose_files_count(tmp_path: Path) -> None:
     site = Stage(tmp_path, "calm")
     for node in ("node1", "node2"):
         site.cluster.have(node, "shopdb", "mirror", "WAIT", "NotReady", waits_for="it has no content")
-        for copy in cast(list[dict[str, Any]], site.cluster.said[node]["mirrors"]):
-            copy["generation"] = "0" if copy["name"] == "shopdb" else "7-1f"
+        for replica in cast(list[dict[str, Any]], site.cluster.said[node]["mirrors"]):
+            replica["generation"] = "0" if replica["name"] == "shopdb" else "7-1f"
     await site.sign_in("admin")
     page = (await site.browse("GET", "/"))[1]
     assert answers(page) == ["shopdb is down", CALM[1], "Say which node has the right files for shopdb"]
@@ -366,12 +368,12 @@ def _compared(differences: int, findings: list[dict[str, str]], *, repaired: boo
         ({"job": _compared(0, [{"kind": "changing", "path": "d"}])}, "What could be compared is equal", False),
     ],
 )
-async def test_both_copies_are_compared_and_made_equal(
+async def test_both_replicas_are_compared_and_made_equal(
     tmp_path: Path, report: dict[str, Any], said: str | None, can_repair: bool
 ) -> None:
     site = Stage(tmp_path, "calm")
-    for copy in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
-        copy.update(report)
+    for replica in cast(list[dict[str, Any]], site.cluster.said["node2"]["mirrors"]):
+        replica.update(report)
     await site.sign_in("control")
     assert "/order/compare" not in (await site.browse("GET", "/modules/shopdb"))[1]
     await site.sign_in("admin")

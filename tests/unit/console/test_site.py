@@ -202,15 +202,15 @@ async def test_a_module_is_shown_by_its_state(site: Site, state: ModuleData, sai
     site.farm.current["members"] = site.farm.current["members"][:1]
     if state["mode"] == "mirror":
         role = "primary" if state["state"] == "PRIM" else "secondary"
-        copy = MirrorData(name="shop", role=role, in_sync=True, directory="/srv", why="", wanted=True, serving=True)
-        site.farm.current["mirrors"] = [copy]
+        replica = MirrorData(name="shop", role=role, in_sync=True, directory="/srv", why="", wanted=True, serving=True)
+        site.farm.current["mirrors"] = [replica]
 
     await site.sign_in("monitor")
     assert f"shop {said}" in words(await site.page("/"))
     assert (await site.browse("GET", "/modules/shop"))[0] == 200
 
 
-async def test_a_mirror_that_lacks_its_second_copy_is_the_second_answer(site: Site) -> None:
+async def test_a_mirror_that_lacks_its_second_replica_is_the_second_answer(site: Site) -> None:
     mirror = MirrorData(
         name="db", role="primary", in_sync=False, directory="/srv/db", why="node2 is away", wanted=True, serving=True
     )

@@ -33,9 +33,9 @@ from farmd.filter.reasons import Reason, Verdict
 from farmd.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.answers import CheckData, EventData
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import MemberState, NodeId
-from farmd.model.planes import Planes
 from farmd.model.question import PacketKind, Question
 from farmd.model.rules import Address, Affinity, Protocol, Rule
 from farmd.model.unavailability import Unavailability
@@ -174,7 +174,7 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
 
 def test_a_change_that_waits_for_a_node_without_farmd_needs_no_second_apply() -> None:
     report = with_files(farms.report(farms.view()), ConfigId(1), ConfigId(1), farms.FILE)
-    stopped = replace(report.peers[2], hindered=(Unavailability.UNATTENDED,) * 2)
+    stopped = replace(report.peers[2], unavailable=(Unavailability.UNATTENDED,) * 2)
     text, *_ = problems(replace(report, peers=(*report.peers[:2], stopped)))
     assert "other nodes have a different one. Run `systemctl start farmd` on node3" in text
 
@@ -237,7 +237,7 @@ def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str
         (3, (2,), ""),
         (3, (0, 1), "voters:  from node1 and node2, as the remaining voters are not a majority"),
         (3, (1, 2), "voters:  from node2, as the remaining voters are not a majority"),
-        (2, (0, 1), "third-vote: , as the two servers have no third vote"),
+        (2, (0, 1), "third-vote: , as the two servers have no tiebreaker"),
     ],
 )
 def test_a_mirror_module_says_why_it_would_not_fail_over(servers: int, voters: tuple[int, ...], said: str) -> None:
@@ -374,7 +374,7 @@ def test_two_servers_are_told_what_happens_when_one_fails() -> None:
 
     assert "the other server stops serving, too" in texts(two)
     assert '`gateway` and `profile = "available"`' in texts(two)
-    assert "stops serving" not in texts(replace(two, third_vote="file:/shared"))
+    assert "stops serving" not in texts(replace(two, tiebreaker="file:/shared"))
     assert "stops serving" not in texts(farms.config())
 
 
@@ -392,7 +392,7 @@ def test_the_census_counts_what_a_drain_waits_for() -> None:
     moved, kept, lost = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
     moved_bit, kept_bit = (1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, client, 0) for client in (moved, kept))
     empty_bit = 1 << (moved_bit.bit_length() % 4096)
-    planes = (Planes(own=kept_bit, held=moved_bit | empty_bit), Planes())
+    bitmaps = (Bitmaps(own=kept_bit, held=moved_bit | empty_bit), Bitmaps())
     sockets = [
         connection(80, moved, 40000),
         connection(80, kept, 40001),
@@ -400,7 +400,7 @@ def test_the_census_counts_what_a_drain_waits_for() -> None:
         connection(22, kept, 1),
     ]
 
-    census = take_census(sockets, config.rules, planes, farms.KEY, bucket_of)
+    census = take_census(sockets, config.rules, bitmaps, farms.KEY, bucket_of)
 
     assert (census.established, census.held) == (2, 1)
     assert census.forgettable == (empty_bit, 0)
@@ -408,10 +408,10 @@ def test_the_census_counts_what_a_drain_waits_for() -> None:
 
 def test_a_lingering_socket_is_no_connection_and_keeps_no_bucket() -> None:
     bit = 1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, CLIENT, 0)
-    planes = (Planes(held=bit), Planes())
+    bitmaps = (Bitmaps(held=bit), Bitmaps())
 
     census = take_census(
-        [connection(80, CLIENT, 40000, SocketState.TIME_WAIT)], farms.config().rules, planes, farms.KEY, bucket_of
+        [connection(80, CLIENT, 40000, SocketState.TIME_WAIT)], farms.config().rules, bitmaps, farms.KEY, bucket_of
     )
 
     assert (census.established, census.held, census.forgettable) == (0, 0, (bit, 0))
@@ -593,9 +593,9 @@ def test_an_ipv4_id_has_16_bits() -> None:
 
 def test_the_census_finds_the_rule_of_a_range() -> None:
     bucket = bucket_of(farms.KEY, Affinity.CLIENT_NETWORK, CLIENT, 0)
-    planes = (Planes(), Planes(held=1 << bucket | 1 << (bucket + 1) % 4096))
+    bitmaps = (Bitmaps(), Bitmaps(held=1 << bucket | 1 << (bucket + 1) % 4096))
 
-    census = take_census([connection(8042, CLIENT, 40000)], RANGES, planes, farms.KEY, bucket_of)
+    census = take_census([connection(8042, CLIENT, 40000)], RANGES, bitmaps, farms.KEY, bucket_of)
 
     assert (census.established, census.held) == (1, 1)
     assert census.forgettable == (0, 1 << (bucket + 1) % 4096)

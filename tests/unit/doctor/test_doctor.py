@@ -81,7 +81,7 @@ def levels(findings: Sequence[Diagnosis]) -> dict[str, Level]:
 
 
 def test_a_good_host_and_a_good_interface_have_nothing_to_mend() -> None:
-    findings = [*host.judge(WELL, PINS), *link.judge(NIC, AttachMode.AUTO, VIRTUAL_MAC, ipv4=True)]
+    findings = [*host.diagnose(WELL, PINS), *link.diagnose(NIC, AttachMode.AUTO, VIRTUAL_MAC, ipv4=True)]
 
     assert worst(findings) is OK
     assert len(levels(findings)) == len(findings), "each check is asked once"
@@ -118,7 +118,7 @@ def test_a_good_host_and_a_good_interface_have_nothing_to_mend() -> None:
     ],
 )
 def test_host(changes: dict[str, Any], check: str, level: Level, text: str) -> None:
-    found = [finding for finding in host.judge(replace(WELL, **changes), PINS) if finding.check == check]
+    found = [finding for finding in host.diagnose(replace(WELL, **changes), PINS) if finding.check == check]
 
     assert len(found) == 1
     assert_finding(found[0], level, text)
@@ -129,7 +129,7 @@ def test_pins_must_be_on_a_bpffs() -> None:
 
 
 def test_a_witness_is_asked_only_what_concerns_its_engine() -> None:
-    assert [finding.check for finding in host.judge_without_filter(WELL)] == [
+    assert [finding.check for finding in host.diagnose_without_filter(WELL)] == [
         "clock-source",
         "real-time",
         "memory-lock",
@@ -183,7 +183,7 @@ FOREIGN = XdpProgram(9, "xdp_ddos", "generic", ours=False)
     ],
 )
 def test_link(facts: LinkFacts, wanted: str, check: str, level: Level, text: str) -> None:
-    findings = link.judge(facts, AttachMode(wanted), VIRTUAL_MAC, ipv4=True)
+    findings = link.diagnose(facts, AttachMode(wanted), VIRTUAL_MAC, ipv4=True)
     found = [finding for finding in findings if finding.check == check]
 
     assert len(found) == 1
@@ -208,7 +208,7 @@ def test_settings_are_only_wrong_once_farmd_has_set_them(
     name: str, value: int | None, attached: bool, level: Level, text: str
 ) -> None:
     facts = nic(settings=dict(NIC.settings) | {name: value}, programs=(OURS,) if attached else ())
-    findings = link.judge(facts, AttachMode.AUTO, VIRTUAL_MAC, ipv4=True)
+    findings = link.diagnose(facts, AttachMode.AUTO, VIRTUAL_MAC, ipv4=True)
     found = next(finding for finding in findings if finding.check == name.replace("_", "-"))
 
     assert_finding(found, level, text)
@@ -220,7 +220,7 @@ def test_without_a_link_local_address_ipv6_clients_get_no_answer() -> None:
 
 
 def test_a_farm_without_ipv4_is_not_asked_about_arp() -> None:
-    checks = levels([*link.judge(NIC, AttachMode.AUTO, VIRTUAL_MAC, ipv4=False)])
+    checks = levels([*link.diagnose(NIC, AttachMode.AUTO, VIRTUAL_MAC, ipv4=False)])
 
     assert not {"arp-ignore", "arp-announce", "rp-filter"} & set(checks)
 
@@ -376,7 +376,7 @@ def test_a_check_that_cannot_be_made_is_a_finding() -> None:
     ],
 )
 def test_link_of_a_directed_farm(facts: LinkFacts, wanted: str, check: str, level: Level, text: str) -> None:
-    findings = list(link.judge(facts, AttachMode(wanted), VIRTUAL_MAC, ipv4=True, delivery=Delivery.DIRECTED))
+    findings = list(link.diagnose(facts, AttachMode(wanted), VIRTUAL_MAC, ipv4=True, delivery=Delivery.DIRECTED))
     (found,) = (finding for finding in findings if finding.check == check)
     assert_finding(found, level, text)
     assert "virtual-mac" not in levels(findings), "there is none"

@@ -42,7 +42,7 @@ def exchange(rounds: int, *, flooded: bool, back: bool = True) -> tuple[FloodTal
 
 
 def levels(config: FarmConfig, tally: FloodTally) -> dict[str, str]:
-    return {finding.text: finding.level for finding in flood.judge(config, "eth0", tally)}
+    return {finding.text: finding.level for finding in flood.diagnose(config, "eth0", tally)}
 
 
 def test_a_hail_survives_the_wire() -> None:
@@ -86,7 +86,7 @@ def test_a_port_that_does_not_flood_fails_on_both_sides() -> None:
 
 
 def test_who_takes_no_part_is_a_warning() -> None:
-    findings = list(flood.judge(FARM, "eth0", FloodTally(0)))
+    findings = list(flood.diagnose(FARM, "eth0", FloodTally(0)))
 
     assert [finding.level for finding in findings] == [Level.WARN, Level.WARN]
     assert "on node2 at the same time" in findings[0].fix

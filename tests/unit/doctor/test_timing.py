@@ -2,7 +2,7 @@
 """The timing that the doctor names."""
 
 from farmd.doctor.finding import Level
-from farmd.doctor.timing import judge
+from farmd.doctor.timing import diagnose
 
 
 def record(pause_ms, delay_ms, observed_seconds=3 * 86400):
@@ -16,21 +16,21 @@ def record(pause_ms, delay_ms, observed_seconds=3 * 86400):
 
 
 def test_the_longest_pause_of_any_server_and_the_shortest_observation_count():
-    (said,) = judge({"a": record(3, 4), "b": record(5, 61, 3 * 3600), "c": None})
+    (said,) = diagnose({"a": record(3, 4), "b": record(5, 61, 3 * 3600), "c": None})
     assert said.level is Level.OK
     for fact in ("`heartbeat_ms = 10`, `lease_ms = 110`", "3 hours", "no record from c"):
         assert fact in said.text
 
 
 def test_a_calm_cluster_is_told_the_preset():
-    (said,) = judge({"a": record(3, 4)})
+    (said,) = diagnose({"a": record(3, 4)})
     assert '`timing = "fastest"`' in said.text
 
 
 def test_only_an_engine_that_paused_for_too_long_is_a_warning():
-    assert [one.code for one in judge({"a": record(201, 0)})] == ["pause-outlasts-timing"]
-    assert [one.level for one in judge({"a": record(200, 4900)})] == [Level.OK]
+    assert [one.code for one in diagnose({"a": record(201, 0)})] == ["pause-outlasts-timing"]
+    assert [one.level for one in diagnose({"a": record(200, 4900)})] == [Level.OK]
 
 
 def test_without_a_record_nothing_is_said():
-    assert not list(judge({"a": None}))
+    assert not list(diagnose({"a": None}))

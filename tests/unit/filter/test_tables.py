@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The data plane's pure parts: tables, planes, hash and names. Needs what `cext/build.py` compiles, but no root."""
+"""The data plane's pure parts: tables, bitmaps, hash and names. Needs what `cext/build.py` compiles, but no root."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from farmd.config.farm.values import Delivery
-from farmd.filter import control, fence, planes, tables, tap
+from farmd.filter import bitmaps, control, fence, tables, tap
 from farmd.filter import hash as native
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict, verdict_of
-from farmd.model.buckets import BUCKETS, plane_of
+from farmd.model.bitmaps import Bitmaps
+from farmd.model.buckets import BUCKETS, bitmap_of
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 from farmd.model.rules import Address, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.sim.batches import batches
 from tests.unit import farms
 
 KEYS = st.binary(min_size=16, max_size=16)
-PLANE = st.integers(0, (1 << 4096) - 1)
+BITMAP = st.integers(0, (1 << 4096) - 1)
 ETH0 = InterfaceFacts("eth0", 7, bytes(range(6)), "veth", "veth", 1500)
 
 
@@ -43,30 +43,30 @@ def test_the_fast_hash_refuses_a_wrong_key() -> None:
         native.bucket_of(bytes(15), Affinity.CLIENT_IP, ip_address("1.2.3.4"), 0)
 
 
-def encoded(value: Planes, *, directed: bool = False) -> bytes:
-    """As the kernel's map has it: a byte a bucket, with a bit for each plane."""
+def encoded(value: Bitmaps, *, directed: bool = False) -> bytes:
+    """As the kernel's map has it: a byte a bucket, with a bit for each bitmap."""
     states = bytearray(BUCKETS)
-    planes._put(ffi.from_buffer("uint64_t[]", states, require_writable=True), value, directed)
+    bitmaps._put(ffi.from_buffer("uint64_t[]", states, require_writable=True), value, directed)
     return bytes(states)
 
 
-@given(PLANE, PLANE, PLANE, PLANE)
-def test_planes_survive_the_kernels_form(own: int, held: int, fresh: int, bereft: int) -> None:
-    value = Planes(own, held, fresh, bereft)
-    assert planes.decode(encoded(value)) == value
+@given(BITMAP, BITMAP, BITMAP, BITMAP)
+def test_bitmaps_survive_the_kernels_form(own: int, held: int, fresh: int, bereft: int) -> None:
+    value = Bitmaps(own, held, fresh, bereft)
+    assert bitmaps.decode(encoded(value)) == value
 
 
 @pytest.mark.parametrize("bucket", [0, 1, 63, 64, 2047, 4095])
 def test_each_bucket_has_its_byte(bucket: int) -> None:
-    state = encoded(Planes(own=1 << bucket, held=0, fresh=1 << bucket))
+    state = encoded(Bitmaps(own=1 << bucket, held=0, fresh=1 << bucket))
     assert len(state) == 4096
     assert {number: byte for number, byte in enumerate(state) if byte} == {bucket: lib.FARM_OWN | lib.FARM_FRESH}
-    assert encoded(Planes(held=1 << bucket))[bucket] == lib.FARM_HELD
+    assert encoded(Bitmaps(held=1 << bucket))[bucket] == lib.FARM_HELD
 
 
-@given(PLANE, PLANE, PLANE)
+@given(BITMAP, BITMAP, BITMAP)
 def test_a_directed_farm_sends_on_what_is_not_plainly_its_nodes(own: int, held: int, fresh: int) -> None:
-    value = Planes(own=own, held=held, fresh=fresh)
+    value = Bitmaps(own=own, held=held, fresh=fresh)
     plain = encoded(value)
     sent_on = bytes(state if state == lib.FARM_OWN else state | lib.FARM_SEND_ON for state in plain)
     assert encoded(value, directed=True) == sent_on
@@ -75,12 +75,12 @@ def test_a_directed_farm_sends_on_what_is_not_plainly_its_nodes(own: int, held: 
 @given(st.lists(st.integers(0, 63) | st.just(255), min_size=1, max_size=70), st.integers(0, 63))
 def test_the_fast_share_is_the_models(pattern: list[int], node: int) -> None:
     owners = (bytes(pattern) * BUCKETS)[:BUCKETS]
-    assert planes.plane_of(owners, NodeId(node)) == plane_of(owners, NodeId(node))
+    assert bitmaps.bitmap_of(owners, NodeId(node)) == bitmap_of(owners, NodeId(node))
 
 
 def test_the_fast_share_refuses_half_an_owner_map() -> None:
     with pytest.raises(ValueError, match="4096 bytes"):
-        planes.plane_of(bytes(4095), NodeId(0))
+        bitmaps.bitmap_of(bytes(4095), NodeId(0))
 
 
 def test_reasons_are_those_of_the_filter() -> None:

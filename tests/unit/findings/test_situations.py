@@ -39,7 +39,7 @@ def report_of(config, given):
         replace(
             peer,
             state=MemberState(given.get("states", {}).get(name, "up")),
-            hindered=tuple(Unavailability[word] for word in given.get("unavailable", {}).get(name, ())),
+            unavailable=tuple(Unavailability[word] for word in given.get("unavailable", {}).get(name, ())),
             config_ids=tuple(map(ConfigId, given.get("files", {}).get(name, [farms.FILE]))),
         )
         for name, peer in zip(names, report.peers, strict=False)

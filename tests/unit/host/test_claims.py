@@ -57,10 +57,10 @@ def send(monkeypatch: pytest.MonkeyPatch) -> Iterator[Send]:
     wires: list[tuple[int, socket.socket]] = []
 
     def hear(_interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
-        wire, ear = map(undo.enter_context, socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
-        attach(ear, program)
+        wire, capture = map(undo.enter_context, socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+        attach(capture, program)
         wires.append((protocol, wire))
-        return ear
+        return capture
 
     def bring(frame: bytes) -> None:
         for protocol, wire in wires:
@@ -75,19 +75,19 @@ def send(monkeypatch: pytest.MonkeyPatch) -> Iterator[Send]:
 @pytest.mark.parametrize("case", CASES)
 def test_a_claim_passes_the_sockets_filter_and_is_read(case: str, send: Send) -> None:
     config, (frame, vip) = farms.config(), CASES[case]
-    ears = claims.listen("eth0", config.vips)
+    captures = claims.listen("eth0", config.vips)
     send(bytes(frame))
-    assert claims.heard(ears, config, ())[0] == ({(vip, bytes.fromhex("02000000beef"))} if vip else set())
+    assert claims.heard(captures, config, ())[0] == ({(vip, bytes.fromhex("02000000beef"))} if vip else set())
 
 
 @pytest.mark.parametrize("head", [FROM_OTHER, FROM_OTHER / inet6.IPv6ExtHdrHopByHop()], ids=["plain", "hop-by-hop"])
 def test_advertisements_for_other_addresses_hide_no_claim(head: Packet, send: Send) -> None:
     config, noise = farms.config(), bytes(head / inet6.ICMPv6ND_NA(tgt="fd77::213") / TARGET)
-    ears = claims.listen("eth0", config.vips)
+    captures = claims.listen("eth0", config.vips)
     for _ in range(100):
         send(noise)
     send(bytes(FROM_OTHER / SAYS / TARGET))
-    assert claims.heard(ears, config, ())[0] == {(farms.VIP6, bytes.fromhex("02000000beef"))}
+    assert claims.heard(captures, config, ())[0] == {(farms.VIP6, bytes.fromhex("02000000beef"))}
 
 
 @pytest.mark.parametrize("vip", [farms.VIP4, farms.VIP6], ids=str)

@@ -69,7 +69,7 @@ def test_a_replaced_member_gets_only_another_address(text):
         lambda text: farm_text.without_member(text, "node3"),
         lambda text: farm_text.with_member(text, NewMember("node4", 4, "192.0.2.4")),
         lambda text: farm_text.with_servers_of(text, text.replace("node3", "node4").replace("r = 2", "r = 9")),
-        lambda text: farm_text.with_third_vote(text, "file:/vote"),
+        lambda text: farm_text.with_tiebreaker(text, "file:/vote"),
         lambda text: with_ports(text, "192.0.2.100", "80"),
         farm_text.without_gateway,
     ],

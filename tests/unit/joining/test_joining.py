@@ -195,15 +195,15 @@ def test_clusters_that_use_one_store_never_meet_there() -> None:
         part_of("https://s3.example", "")
 
 
-def test_the_third_vote_makes_two_servers_exclusive() -> None:
+def test_the_tiebreaker_makes_two_servers_exclusive() -> None:
     one = farm_text.first("web", FIRST, VIP, ports("80"), ip_address("192.0.2.1"))
-    two = farm_text.with_third_vote(farm_text.with_member(one, SECOND), "etcd://192.0.2.5:2379")
+    two = farm_text.with_tiebreaker(farm_text.with_member(one, SECOND), "etcd://192.0.2.5:2379")
 
     assert parse(two).profile is Profile.EXCLUSIVE
-    assert parse(two).third_vote == "etcd://192.0.2.5:2379"
-    again = farm_text.with_third_vote(farm_text.with_third_vote(two, "file:/shared"), "")
+    assert parse(two).tiebreaker == "etcd://192.0.2.5:2379"
+    again = farm_text.with_tiebreaker(farm_text.with_tiebreaker(two, "file:/shared"), "")
     assert parse(again).profile is Profile.AVAILABLE
-    assert parse(again).third_vote == ""
+    assert parse(again).tiebreaker == ""
 
 
 def test_a_certificate_is_renewed_for_another_address_another_authority_and_before_its_end(

@@ -15,9 +15,9 @@ from farmd.model.buckets import (
     NO_OWNERS,
     NOBODY,
     assign,
-    plane_bytes,
-    plane_from_bits,
-    plane_of,
+    bitmap_bytes,
+    bitmap_from_bits,
+    bitmap_of,
     positions,
     seats,
 )
@@ -129,9 +129,9 @@ def test_nonsense_is_refused(previous: bytes, table: dict[NodeId, int]) -> None:
 
 @settings(derandomize=True, deadline=None, max_examples=30)
 @given(histories, nodes)
-def test_planes_and_owner_maps_agree(owners: bytes, node: NodeId) -> None:
-    plane = plane_of(owners, node)
-    assert plane == plane_from_bits(owner == node for owner in owners)
-    assert [bucket for bucket in range(BUCKETS) if plane >> bucket & 1] == positions(owners, node)
-    words = plane_bytes(plane)
+def test_bitmaps_and_owner_maps_agree(owners: bytes, node: NodeId) -> None:
+    bitmap = bitmap_of(owners, node)
+    assert bitmap == bitmap_from_bits(owner == node for owner in owners)
+    assert [bucket for bucket in range(BUCKETS) if bitmap >> bucket & 1] == positions(owners, node)
+    words = bitmap_bytes(bitmap)
     assert all((words[bucket // 8] >> bucket % 8 & 1) == (owners[bucket] == node) for bucket in range(BUCKETS))

@@ -28,7 +28,7 @@ def test_every_holder_is_visited_once_and_the_owner_never() -> None:
     claims = {NodeId(node): rng.getrandbits(BUCKETS) for node in (0, 1, 2, 5)}
     layers = holders(owners, claims)
     for bucket in rng.sample(range(BUCKETS), 60):
-        expected = [node for node, plane in claims.items() if plane >> bucket & 1 and node != owners[bucket]]
+        expected = [node for node, bitmap in claims.items() if bitmap >> bucket & 1 and node != owners[bucket]]
         assert row(bucket, owners, layers) == expected
 
 

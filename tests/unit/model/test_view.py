@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Views and planes: what follows from a view, and the two steps of a move."""
+"""Views and bitmaps: what follows from a view, and the two steps of a move."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from farmd.model.bitmaps import BUCKET_TRANSITIONS, CLOSED, Bitmaps, BucketState, acquire, forget_held, release, settle
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.planes import BUCKET_TRANSITIONS, CLOSED, BucketState, Planes, acquire, forget_held, release, settle
 from farmd.model.transitions import BEGIN
 from farmd.model.view import NO_BALLOT, Ballot, View, successor, weights_table
 from tests.sim.arrows import Arrows, differences
 
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
 EMPTY = View(NO_BALLOT, frozenset(), frozenset(), (weights_table({N0: 100, N1: 100, N2: 200}),) * 2, (NO_OWNERS,) * 2)
-planes = st.integers(0, ALL_BUCKETS)
+bitmaps = st.integers(0, ALL_BUCKETS)
 
 
 def ballot(counter: int) -> Ballot:
@@ -65,9 +65,9 @@ def test_the_weight_of_a_node_that_is_away_stays_in_the_view() -> None:
 
 
 @settings(derandomize=True, deadline=None, max_examples=50)
-@given(planes, planes, planes, planes)
-def test_a_move_keeps_the_planes_apart(own: int, held: int, share: int, elsewhere: int) -> None:
-    before = Planes(own, held & ~own, own & elsewhere)
+@given(bitmaps, bitmaps, bitmaps, bitmaps)
+def test_a_move_keeps_the_bitmaps_apart(own: int, held: int, share: int, elsewhere: int) -> None:
+    before = Bitmaps(own, held & ~own, own & elsewhere)
     released = release(before, share)
     assert released.own == own & share
     assert released.claims == before.claims, "what is closed is held, so its connections live on"
@@ -90,10 +90,10 @@ def test_a_bucket_moves_as_its_table_says() -> None:
     """All steps from all states. A node releases what is not in its share before it acquires that share."""
     states = {
         CLOSED: BucketState.NONE,
-        Planes(own=1): BucketState.OWN,
-        Planes(own=1, fresh=1): BucketState.FRESH,
-        Planes(own=1, fresh=1, bereft=1): BucketState.BEREFT,
-        Planes(held=1): BucketState.HELD,
+        Bitmaps(own=1): BucketState.OWN,
+        Bitmaps(own=1, fresh=1): BucketState.FRESH,
+        Bitmaps(own=1, fresh=1, bereft=1): BucketState.BEREFT,
+        Bitmaps(held=1): BucketState.HELD,
     }
     ways: Arrows = {(BEGIN, states[CLOSED])}
     for before, state in states.items():

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from farmd.config.module.failover_rules import RuleError, parse_rules
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.model.resources import ResourceState
-from farmd.modules.decisions import decide, failover_rules, judge
+from farmd.modules.decisions import decide, evaluate, failover_rules
 
 UP, DOWN, INIT = ResourceState.UP, ResourceState.DOWN, ResourceState.INIT
 FAR = {"remote.tcp.web": UP, "cluster()": UP}
@@ -47,13 +47,13 @@ RESOURCES = {"tcp.web": DOWN, "tcp.db": UP, "ip.192.0.2.1": DOWN, "ip.fd00::7": 
 def test_conditions(condition: str, holds: bool) -> None:
     rules = parse_rules(f"// a comment\nlabel: if ({condition}) then stopstart();")
 
-    assert [verdict.rule.label for verdict in judge(rules, RESOURCES)] == ["label"] * holds
+    assert [verdict.rule.label for verdict in evaluate(rules, RESOURCES)] == ["label"] * holds
 
 
 def test_a_verdict_names_the_values_that_caused_it() -> None:
     rules = parse_rules("x:if(tcp.?==down&&ip.?==down) then stop();")
 
-    assert judge(rules, RESOURCES)[0].causes == (("ip.192.0.2.1", DOWN), ("ip.fd00::7", DOWN), ("tcp.web", DOWN))
+    assert evaluate(rules, RESOURCES)[0].causes == (("ip.192.0.2.1", DOWN), ("ip.fd00::7", DOWN), ("tcp.web", DOWN))
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_a_verdict_names_the_values_that_caused_it() -> None:
         ("x: if " + "(" * 50 + "a.b == down", "", "parentheses"),
     ],
 )
-def test_a_mistake_has_its_place_and_cause(text: str, place: str, cause: str) -> None:
+def test_an_error_has_its_place_and_cause(text: str, place: str, cause: str) -> None:
     with pytest.raises(RuleError) as caught:
         parse_rules(text)
 

@@ -20,7 +20,7 @@ from farmd.config.module.failover_rules import parse_rules
 from farmd.config.module.values import ModuleAction, ModuleMode
 from farmd.model.resources import ResourceState
 from farmd.modules import decisions, machine
-from farmd.modules.decisions import judge
+from farmd.modules.decisions import evaluate
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine, ScriptCall
 from tests.unit.modules.test_machine import Run
@@ -204,7 +204,7 @@ def rule_difference(seeds: range) -> str:
         text, holds = _condition(chance, 3)
         values = {name: chance.choice(["up", "down"]) for name in NAMES}
         resources = {name: ResourceState(value) for name, value in values.items()}
-        if bool(judge(parse_rules(f"x: if ({text}) then stop();"), resources)) is not holds(values):
+        if bool(evaluate(parse_rules(f"x: if ({text}) then stop();"), resources)) is not holds(values):
             return f"{text} of {values}"
     return ""
 

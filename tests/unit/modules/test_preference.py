@@ -113,7 +113,7 @@ def test_the_writer_says_all_that_the_reader_knows():
         'mode = "light"\nfloating = true\n[[vip]]\naddress = "192.0.2.1"\n[[rule]]\nport = 80',
     ],
 )
-def test_a_mistake_has_its_place(text):
+def test_an_error_has_its_place(text):
     with pytest.raises(ConfigError) as caught:
         parse_module(text, Path("m/module.toml"))
     assert caught.value.problems[0].line > 0

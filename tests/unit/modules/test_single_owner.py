@@ -117,13 +117,13 @@ class Job:
         supervisor = cast(ModuleSupervisor, self.supervisor)
         self.module = SingleInstance(config, supervisor, engine, Eligibility(config, engine), lambda *_: None)
         self.weights = dict.fromkeys(farms.NODES, 0)
-        self.hinders = False
+        self.is_unavailable = False
 
     async def _ask(self, what: str, **arguments: Any) -> None:
         if what == "request":
             self.weights[arguments["member"]] = arguments["weight"]
         else:
-            self.hinders = arguments["there"]
+            self.is_unavailable = arguments["there"]
 
     async def _stop_strays(self, but: object) -> None:
         self.cleared += 1
@@ -139,7 +139,7 @@ class Job:
         view = replace(farms.view(nodes(0, 1, 2)), weights=(weights_table(self.weights),))
         report = farms.report(view)
         me, *others = report.peers
-        me = replace(me, hindered=(Unavailability.NOT_WELL if self.hinders else Unavailability.NONE,))
+        me = replace(me, unavailable=(Unavailability.NOT_WELL if self.is_unavailable else Unavailability.NONE,))
         asyncio.run(self.module._step(replace(report, peers=(me, *others))))
         return {node for node, weight in self.weights.items() if weight}
 
@@ -156,7 +156,7 @@ def test_nobody_else_starts_a_job_before_it_has_ended() -> None:
     job.machine.stop()
     job.supervisor.serving = False
     assert job.poll() == {NodeId(0)}
-    assert job.hinders
+    assert job.is_unavailable
     job.machine.finished("", 0.0)
     assert job.poll() == set()
 
@@ -192,12 +192,12 @@ def test_a_node_that_lacks_processes_for_a_job_lets_another_have_it_until_its_re
     job.machine.finished("no process", 0.0, is_lack=True)
     for _ in range(4):
         job.poll()
-        assert job.hinders
+        assert job.is_unavailable
         job.machine.finished("", 0.0)
     assert not job.machine.allowed
     job.machine.rested()
     job.poll()
-    assert not job.hinders
+    assert not job.is_unavailable
 
 
 def test_what_ends_a_job_without_farmd_is_written_down_while_it_runs(tmp_path: Path) -> None:
@@ -236,12 +236,12 @@ def test_others_do_not_wait_for_a_node_on_which_it_begins_slowly(monkeypatch: py
     job = Job()
     job.supervisor.has_begun = False
     job.poll()
-    assert not job.hinders  # farmd was restarted.
+    assert not job.is_unavailable  # farmd was restarted.
     monkeypatch.setattr(light, "_BEGINS_S", -1.0)
     job = Job()
     job.supervisor.has_begun = False
     job.poll()
-    assert job.hinders
+    assert job.is_unavailable
 
 
 def most_at_once(seed: int) -> int:

@@ -20,19 +20,19 @@ from farmd.modules.takeover import (
     UNFENCED_S,
     AllowApplication,
     AskForHandover,
-    CopyRole,
-    CopySeen,
     DirectMirror,
     MirrorVerb,
     PairSeen,
     PairState,
+    ReplicaRole,
+    ReplicaSeen,
     ReportPair,
     TakeoverMachine,
 )
 
-FOLLOWS = CopySeen(CopyRole.SECONDARY, in_sync=True, connected=True, peer_serves=True)
-SERVES = CopySeen(CopyRole.PRIMARY, in_sync=True, connected=True, served_last=True)
-IDLE = CopySeen(CopyRole.IDLE)
+FOLLOWS = ReplicaSeen(ReplicaRole.SECONDARY, in_sync=True, connected=True, peer_serves=True)
+SERVES = ReplicaSeen(ReplicaRole.PRIMARY, in_sync=True, connected=True, served_last=True)
+IDLE = ReplicaSeen(ReplicaRole.IDLE)
 START = PairSeen(FOLLOWS, in_view=True, peer_in_view=True, wanted=True, runs=False)
 
 
@@ -47,9 +47,9 @@ class Node:
     def does(self) -> PairState:
         return self.machine.state
 
-    def poll(self, copy: CopySeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
+    def poll(self, replica: ReplicaSeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
         """What is due now: orders to the mirror, and whether the application may run."""
-        self.seen = replace(self.seen, **changes, copy=copy or self.seen.copy)
+        self.seen = replace(self.seen, **changes, replica=replica or self.seen.replica)
         commands = self.machine.poll(self.now_s, self.seen)
         return [
             each.verb if isinstance(each, DirectMirror) else each.allowed
@@ -57,9 +57,9 @@ class Node:
             if not isinstance(each, ReportPair | AskForHandover)
         ]
 
-    def after(self, seconds: float, copy: CopySeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
+    def after(self, seconds: float, replica: ReplicaSeen | None = None, **changes: Any) -> list[MirrorVerb | bool]:
         self.now_s += seconds
-        return self.poll(copy, **changes)
+        return self.poll(replica, **changes)
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def node() -> Node:
     return Node()
 
 
-def test_a_copy_in_a_split_brain_is_no_standby() -> None:
+def test_a_replica_in_a_split_brain_is_no_standby() -> None:
     """Else people read that the primary brings it up to date, and wait for that for ever."""
     choose = WaitReason("split brain", "Give one up")
     node = Node()
@@ -91,7 +91,7 @@ def test_a_lost_primary_is_replaced_at_once(node: Node) -> None:
 
 
 def test_a_primary_that_dies_while_this_node_joins_the_farm_is_replaced_at_once(node: Node) -> None:
-    """Their copies are connected a few seconds before this node is in a view."""
+    """Their replicas are connected a few seconds before this node is in a view."""
     assert node.poll(in_view=False, peer_in_view=False) == []
     assert node.machine.standing(ModuleState.WAIT, Readiness.READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
 
@@ -128,7 +128,7 @@ def test_both_there_and_nobody_serves_the_last_primary_goes_first() -> None:
     assert other.after(OTHER_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
 
-def test_a_primary_in_the_view_whose_copy_is_silent_is_asked_for_by_the_register_only_later(node: Node) -> None:
+def test_a_primary_in_the_view_whose_replica_is_silent_is_asked_for_by_the_register_only_later(node: Node) -> None:
     node.poll()
     assert node.poll(IDLE) == []
     assert node.after(SILENT_PATIENCE_S - 0.1) == []
@@ -137,14 +137,16 @@ def test_a_primary_in_the_view_whose_copy_is_silent_is_asked_for_by_the_register
 
 def test_a_primary_whose_mirror_answers_late_keeps_its_application(node: Node) -> None:
     assert node.poll(SERVES, runs=True) == [True]
-    assert node.after(1.0, CopySeen(CopyRole.SILENT, wait_reason=WaitReason("it did not answer within 1 s"))) == []
+    assert (
+        node.after(1.0, ReplicaSeen(ReplicaRole.SILENT, wait_reason=WaitReason("it did not answer within 1 s"))) == []
+    )
     assert node.does() is PairState.PRIM
     assert node.after(1.0, IDLE) == [False], "it is not primary any more"
 
 
 def test_a_secondary_whose_mirror_is_silent_is_not_ready(node: Node) -> None:
-    for copy, readiness in ((FOLLOWS, "Ready"), (CopySeen(CopyRole.SILENT), "Transient"), (FOLLOWS, "Ready")):
-        node.poll(copy)
+    for replica, readiness in ((FOLLOWS, "Ready"), (ReplicaSeen(ReplicaRole.SILENT), "Transient"), (FOLLOWS, "Ready")):
+        node.poll(replica)
         assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, readiness)
 
 
@@ -153,13 +155,15 @@ def test_a_primary_whose_mirror_hangs_ends_its_application_before_the_other_node
     assert process._MISSES * (process._EVERY_S + process._ANSWER_S) < SILENT_PATIENCE_S
     node = Node()
     node.poll(SERVES, runs=True)
-    assert node.after(1.0, CopySeen(CopyRole.SILENT)) == []
-    assert node.after(1.0, CopySeen(CopyRole.SILENT, hangs=True), peer_in_view=False) == [], "nobody else can serve it"
+    assert node.after(1.0, ReplicaSeen(ReplicaRole.SILENT)) == []
+    assert node.after(1.0, ReplicaSeen(ReplicaRole.SILENT, hangs=True), peer_in_view=False) == [], (
+        "nobody else can serve it"
+    )
     assert node.after(1.0, peer_in_view=True) == [False]
     assert node.does() is PairState.WAIT
 
 
-def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_over(node: Node) -> None:
+def test_a_primary_that_left_the_view_while_its_replica_answers_is_asked_to_hand_over(node: Node) -> None:
     """Its membership engine hangs: it has no clients, and would keep the data."""
     node.poll()
     node.poll(peer_in_view=False)
@@ -170,7 +174,7 @@ def test_a_primary_that_left_the_view_while_its_copy_answers_is_asked_to_hand_ov
     assert asked[-1] == AskForHandover()
     assert node.after(0.3) == [], "not each time it looks"
 
-    handed = replace(node.seen, copy=SERVES)
+    handed = replace(node.seen, replica=SERVES)
     takeover = ReportPair("module.takes_over", "takes over", "node2 was primary, but did not serve it")
     assert [takeover in node.machine.poll(node.now_s, handed) for _ in range(2)] == [True, False], "it has a story"
 
@@ -181,7 +185,7 @@ def test_a_primary_without_farmd_is_asked_for_data_that_no_program_uses(node: No
     assert node.machine.poll(node.now_s + FENCED_S, node.seen)[-1] == AskForHandover(if_idle=True)
 
 
-def test_without_a_third_vote_a_person_decides_about_a_silent_primary() -> None:
+def test_without_a_tiebreaker_a_person_decides_about_a_silent_primary() -> None:
     """Else a cut cable makes both servers primary: each would take its own word for a person's order."""
     node = Node(TakeoverMachine("node2", only_person=WaitReason("node2 may serve")))
     node.poll()
@@ -196,17 +200,19 @@ def test_a_refusal_is_told_once_and_tried_again(node: Node) -> None:
     node.poll(IDLE, peer_in_view=False)
     assert node.after(BOOT_PATIENCE_S) == [MirrorVerb.PROMOTE]
 
-    assert [type(news) for news in node.machine.answered(node.now_s, WaitReason("this copy is stale"))] == [ReportPair]
-    assert node.machine.why == "this copy is stale"
+    assert [type(news) for news in node.machine.answered(node.now_s, WaitReason("this replica is stale"))] == [
+        ReportPair
+    ]
+    assert node.machine.why == "this replica is stale"
     assert node.after(RETRY_S / 2) == []
-    assert node.machine.why == "this copy is stale"
+    assert node.machine.why == "this replica is stale"
     assert node.after(RETRY_S) == [MirrorVerb.PROMOTE]
-    assert node.machine.wait_reason == WaitReason("this copy is stale"), "also while it is tried again"
-    assert node.machine.answered(node.now_s, WaitReason("this copy is stale")) == []
+    assert node.machine.wait_reason == WaitReason("this replica is stale"), "also while it is tried again"
+    assert node.machine.answered(node.now_s, WaitReason("this replica is stale")) == []
 
 
 def test_what_only_a_person_can_decide_is_left_to_them() -> None:
-    for wait_reason in ("this copy is half-synced", "split brain"):
+    for wait_reason in ("this replica is half-synced", "split brain"):
         node = Node()
         node.poll(replace(IDLE, wait_reason=WaitReason(wait_reason, "Help it")), peer_in_view=False)
         assert node.after(1000.0) == []
@@ -223,7 +229,7 @@ def test_what_only_a_person_can_decide_is_left_to_them() -> None:
 def test_an_application_without_its_files_is_killed(node: Node) -> None:
     assert node.poll(SERVES, runs=True) == [True]
 
-    commands = node.machine.poll(node.now_s, replace(node.seen, copy=FOLLOWS))
+    commands = node.machine.poll(node.now_s, replace(node.seen, replica=FOLLOWS))
 
     assert commands == [AllowApplication(False, at_once=True)]
 
@@ -247,7 +253,7 @@ def test_a_node_that_serves_alone_without_the_data_should_let_the_other_one_serv
     assert not node.machine.is_for_peer(node.seen)
     node.machine.answered(node.now_s, WaitReason("its register does not answer"))
     assert not node.machine.is_for_peer(node.seen)
-    node.machine.answered(node.now_s, WaitReason("this copy is stale", "Start node2 instead"))
+    node.machine.answered(node.now_s, WaitReason("this replica is stale", "Start node2 instead"))
     assert node.machine.is_for_peer(node.seen)
     for other in (replace(node.seen, in_view=False), replace(node.seen, peer_in_view=True)):
         assert not node.machine.is_for_peer(other)
@@ -312,7 +318,7 @@ def test_the_default_primary_gets_the_module_back_once() -> None:
     assert node.after(0.2) == [MirrorVerb.SWAP]
     node.machine.answered(node.now_s)
 
-    # It does not want it now. The copies are out of sync for a moment after each swap.
+    # It does not want it now. The replicas are out of sync for a moment after each swap.
     node.poll(FOLLOWS)
     assert node.poll(replace(SERVES, in_sync=False)) == [True]
     assert node.poll(SERVES) == [True]
@@ -390,7 +396,7 @@ def test_behind_a_balancer_the_application_ends_without_a_lease() -> None:
 
 
 @pytest.mark.parametrize("in_sync", [False, True])
-def test_a_primary_between_two_views_says_prim_only_if_the_other_copy_is_in_sync(node: Node, in_sync: bool) -> None:
+def test_a_primary_between_two_views_says_prim_only_if_the_other_replica_is_in_sync(node: Node, in_sync: bool) -> None:
     """People and scripts wait for PRIM before they switch this server off."""
     node.poll(replace(SERVES, in_sync=in_sync), in_view=False)
     state, _ = node.machine.standing(ModuleState.PRIM, Readiness.READY)
@@ -400,7 +406,7 @@ def test_a_primary_between_two_views_says_prim_only_if_the_other_copy_is_in_sync
 def test_people_see_safekits_states(node: Node) -> None:
     node.poll()
     assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
-    node.poll(replace(FOLLOWS, role=CopyRole.TARGET, in_sync=False))
+    node.poll(replace(FOLLOWS, role=ReplicaRole.TARGET, in_sync=False))
     assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
     node.poll(replace(SERVES, in_sync=False))
     assert node.machine.standing(ModuleState.PRIM, Readiness.READY) == (ModuleState.ALONE, Readiness.READY)

@@ -355,7 +355,7 @@ async def test_a_server_goes_on_alone_only_without_a_majority(tmp_path: Path, mo
     report.heard = set()
     await keeper.go_on_alone()
     alone = voter_set_text(voter_set_of_one(config.me.id, Ballot(7, NodeId(2), BootId(1))))
-    assert (ended, told) == ([], {"written": alone}), "who serves by the third vote serves on"
+    assert (ended, told) == ([], {"written": alone}), "who serves by the tiebreaker's vote serves on"
 
     store.write_voter_set(voter_set_text(first_voter_set(ALL)))
     report.has_lease = False

@@ -112,10 +112,10 @@ def test_what_a_module_did_much_later_is_not_in_a_story_that_is_written_anew(nod
 
 
 @pytest.mark.parametrize("is_disk_full", [False, True])
-def test_a_story_is_written_anew_when_the_copy_is_up_to_date_long_after(node, monkeypatch, is_disk_full):
+def test_a_story_is_written_anew_when_the_replica_is_up_to_date_long_after(node, monkeypatch, is_disk_full):
     if is_disk_full:
         monkeypatch.setattr(stories, "replace_file", MagicMock(side_effect=OSError))
-    text = "node1 could not take web over, because its copy is stale."
+    text = "node1 could not take web over, because its replica is stale."
     node.step(
         9000,
         event(1, 1000, "module.takes_over", module="web", cause="nobody serves it"),

@@ -387,7 +387,7 @@ def test_a_takeover_that_was_refused_is_none() -> None:
     book, moments = hear("node2", taken)
     starts = moments_of("node2", [event(2, 0, "server.young"), event(3, 9, "mirror.secondary", mirror="shopdb")], NAMES)
     story = compose(book.drafts[0], [*starts, *moments])
-    assert story.text == "node2 could not take shopdb over, because its copy is stale."
+    assert story.text == "node2 could not take shopdb over, because its replica is stale."
     forced = moments_of("node2", [event(14, 9000, "module.prim_requested", module="shopdb", accept="stale")], NAMES)
     assert "writes of the other server may be missing" in compose(book.drafts[0], [*moments, *forced]).text
     assert story.needs_help
@@ -398,8 +398,8 @@ def test_a_takeover_that_was_refused_is_none() -> None:
 @pytest.mark.parametrize(
     ("refusal", "cause"),
     [
-        (REPLICA_STALE.error(), "its copy is stale"),
-        (REPLICA_HALF_SYNCED.error(kept=""), "its copy is half-synced"),
+        (REPLICA_STALE.error(), "its replica is stale"),
+        (REPLICA_HALF_SYNCED.error(kept=""), "its replica is half-synced"),
         (PEER_HALF_SYNCED.error(peer="node1"), PEER_HALF_SYNCED.error(peer="node1").cause),
         (PEER_IS_PRIMARY.error(peer="node1"), "node1 is primary"),
     ],
@@ -474,7 +474,7 @@ def test_a_primary_that_comes_back_behind_the_new_one_is_well() -> None:
     book, moments = hear("node2", [leaves, ends, follows])
 
     story = compose(book.drafts[0], moments)
-    text = "web on node2 gave its clients away, because node1 has taken over. Its copy is up to date again."
+    text = "web on node2 gave its clients away, because node1 has taken over. Its replica is up to date again."
     assert (story.text, story.needs_help) == (text, False)
 
 

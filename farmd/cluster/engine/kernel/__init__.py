@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine does in the kernel beside planes and lease: replays, announcements, routes."""
+"""What the engine does in the kernel beside bitmaps and lease: replays, announcements, routes."""

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     import socket
 
     from farmd.cluster.engine.settings.engine_config import EngineConfig
-    from farmd.filter.planes import KernelPlanes
+    from farmd.filter.bitmaps import KernelBitmaps
     from farmd.filter.routes import KernelRoutes
 
 _EVERY_S = 1.0
@@ -50,7 +50,7 @@ class Directed:
     def __init__(
         self,
         config: FarmConfig,
-        planes: KernelPlanes,
+        bitmaps: KernelBitmaps,
         routes: KernelRoutes,
         interfaces: Sequence[str],
         ask: socket.socket,
@@ -59,7 +59,7 @@ class Directed:
         """`interfaces` in the order of farm.toml; `ask`: any socket."""
         self._groups = len(config.groups)
         self._others = {member.id for member in config.nodes if member.id != config.me.id}
-        self._planes, self._routes = planes, routes
+        self._bitmaps, self._routes = bitmaps, routes
         self._interfaces = interfaces
         self._ask = ask
         self._send = send
@@ -85,7 +85,7 @@ class Directed:
     def prepare(self, configs: Iterable[EngineConfig]) -> None:
         """If a view could put `directed` in force, begin to send on, and to tell the others where this node is."""
         if self._timer is None and any(config.settings.directed for config in configs):
-            self._planes.send_on()
+            self._bitmaps.send_on()
             self._repeat()
 
     def _repeat(self) -> None:

@@ -36,7 +36,7 @@ _RESTART_NS = 2_000_000_000
 _RANGE_AGAIN_S = 1.0
 """How long a range whose application lives raises no further alarm: a port scan may try all of its ports."""
 
-Hinder = Callable[[int, Unavailability, int], None]
+MarkUnavailable = Callable[[int, Unavailability, int], None]
 
 
 class ListenerGuard:
@@ -52,17 +52,17 @@ class ListenerGuard:
     def __init__(
         self,
         guard: KernelGuard,
-        hinder: Hinder,
+        mark_unavailable: MarkUnavailable,
         emit: Callable[[Event], None],
         replayer: Replayer | None = None,
     ) -> None:
-        """`hinder(group, cause, rules)` tells the farm how many rules are hindered; `emit` logs an event.
+        """`mark_unavailable(group, cause, rules)` tells the farm how many rules are unavailable; `emit` logs an event.
 
         `replayer` gives an application that is back those of its clients that were held back.
         """
         self._rules: dict[int, Rule] = {}
         self._guard = guard
-        self._hinder = hinder
+        self._mark_unavailable = mark_unavailable
         self._emit = emit
         self._replayer = replayer
         self._relieved = GuardClients()
@@ -134,7 +134,7 @@ class ListenerGuard:
 
     def _say(self, group: int) -> None:
         missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
-        self._hinder(group, Unavailability.NO_LISTENER, missing)
+        self._mark_unavailable(group, Unavailability.NO_LISTENER, missing)
 
     def _alarmed(self) -> None:
         self._lose(self._guard.alarms())

@@ -30,7 +30,7 @@ class Replayer:
 
     def begin(self, command: ReplaySyns) -> None:
         """Answer the first portion now and the rest in further turns of the loop."""
-        self._commands.append((command.planes, self._syns.first(command.since_ns)))
+        self._commands.append((command.bitmaps, self._syns.first(command.since_ns)))
         if len(self._commands) == 1:
             self._go_on()
 
@@ -39,11 +39,11 @@ class Replayer:
         self.begin(ReplaySyns((*[0] * group, ALL_BUCKETS), since_ns))
 
     def _go_on(self) -> None:
-        planes, at = self._commands[0]
-        count, at = self._syns.replay(planes, at, _PORTION)
+        bitmaps, at = self._commands[0]
+        count, at = self._syns.replay(bitmaps, at, _PORTION)
         self._count += count
         if at:
-            self._commands[0] = planes, at
+            self._commands[0] = bitmaps, at
         else:
             self._commands.popleft()
             if self._count:

@@ -111,7 +111,7 @@ class Receiver:
         self._warnings: dict[str, tuple[Finding, int, NodeId | None]] = {}
         """Each warning, when there was last a reason for it, and the member that it suspects of having another key.
         While that member is heard, its key is right."""
-        self._stranger = ""
+        self._flood_source = ""
         """The address that rubbish came from last."""
         self._copies = 0
         """Datagrams in batches that had nothing new, since the last quiet time."""
@@ -173,7 +173,7 @@ class Receiver:
 
     def _hand_on(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
         if began_ns - self._rubbish_ns > _QUIET_NS:
-            self._stranger, self._copies = "", 0
+            self._flood_source, self._copies = "", 0
         worthless = 0
         for stamp_ns, datagram, source in arrivals:
             now_ns = boot_ns()
@@ -192,27 +192,27 @@ class Receiver:
 
     def _bound_waste(self, own: socket.socket, arrivals: list[Arrival], worthless: int, began_ns: int) -> None:
         now_ns = boot_ns()
-        if self._stranger or worthless >= _RUSH:
+        if self._flood_source or worthless >= _RUSH:
             self._alert_until_ns = now_ns + _QUIET_NS
         if worthless == len(arrivals) >= _RUSH:
             self._copies, self._rubbish_ns = self._copies + worthless, now_ns
             if self._copies > _BACKLOG:  # Somebody replays datagrams.
-                self._stranger = arrivals[-1][2][0]
+                self._flood_source = arrivals[-1][2][0]
         if rest_ns := self._budget.rest_ns(now_ns, now_ns - began_ns, worthless / len(arrivals)):
             loop = asyncio.get_running_loop()
             self._networks.pop(own, None)
             loop.remove_reader(own)
             self._watch_twin(own, is_wanted=False)
             loop.call_later(rest_ns / 1e9, self._listen_to, own)
-            if self._stranger and self._siege is None:
+            if self._flood_source and self._siege is None:
                 self._siege_end_ns = now_ns + _SIEGE_NS
                 self._hold_out()
-                self._warn(HEARTBEAT_FLOOD(address=self._stranger))
+                self._warn(HEARTBEAT_FLOOD(address=self._flood_source))
 
     def _hold_out(self) -> None:
         """Go on with the siege, or end it."""
         if boot_ns() > self._siege_end_ns:
-            self._siege, self._stranger, self._numbers = None, "", set()
+            self._siege, self._flood_source, self._numbers = None, "", set()
             self._transport.admit()
             return
         if (numbers := self._channel.expected()) != self._numbers:
@@ -245,7 +245,7 @@ class Receiver:
         if dropped.reason is DropReason.ANSWER:
             self._answered(sender_of(datagram), source[1])
         if dropped.reason in _STRANGE:
-            self._stranger, self._rubbish_ns = source[0], boot_ns()
+            self._flood_source, self._rubbish_ns = source[0], boot_ns()
         if dropped.reason is DropReason.OVERTAKEN:
             raise RESTORED_FROM_SNAPSHOT.error()
         if dropped.reason in _OF_ANOTHER_KEY and (sender := sender_of(datagram)) in self._transport.nodes_at(source):

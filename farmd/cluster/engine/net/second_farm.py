@@ -26,13 +26,13 @@ _NUMBERS = range(1 << 16)
 _AT_ONCE = 64
 
 
-def open_transport(config: FarmConfig, ring: KeyRing, voter_set: VoterSet | None, *, is_heir: bool) -> Transport:
-    """The engine's sockets. `voter_set` is on this server's disk; an heir goes on where an engine has served.
+def open_transport(config: FarmConfig, ring: KeyRing, voter_set: VoterSet | None, *, is_successor: bool) -> Transport:
+    """The engine's sockets. `voter_set` is on this server's disk; a successor goes on where an engine has served.
 
     Raises Refused if a node that `config` does not name serves, and sends heartbeats to this server.
     """
     transport = Transport(config)
-    if not is_heir and (voter_set is None or voter_set.voters == {config.me.id}):
+    if not is_successor and (voter_set is None or voter_set.voters == {config.me.id}):
         _refuse_second_farm(config, ring, transport)
     return transport
 

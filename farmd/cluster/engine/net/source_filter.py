@@ -2,7 +2,8 @@
 """Has the kernel drop datagrams that come from no member, before they cost the engine anything.
 
 A classic BPF program on the socket, which needs no privilege, looks at the source address in the IP header. In a flood
-from members' addresses it looks at our sequence number instead: strangers cannot tell which one comes next.
+from members' addresses it looks at our sequence number instead: unauthenticated clients cannot tell which one comes
+next.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
     attach(own, _from(own, sources))
 
 
-def accept_strangers(raw: socket.socket, sources: Iterable[str], port: int) -> None:
+def accept_unknown_sources(raw: socket.socket, sources: Iterable[str], port: int) -> None:
     """Let only datagrams for `port` that come from none of these addresses into a raw socket for UDP."""
     program = [(RETURN, 0, 0, 0) if one[0] == RETURN else one for one in _from(raw, sources)]
     attach(raw, [*program, *accept_if([(LOAD_HALF, _PORT_AT[raw.family], port)])])

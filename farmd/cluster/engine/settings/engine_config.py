@@ -20,19 +20,20 @@ from farmd.model.view import ConfigId, weights_table
 UNWRITTEN = "voters.unwritten"
 """An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""
 VOTE_WANTED = "vote.wanted"
-"""An event that is not for people: the daemon should ask for `vote`, which says whether the third vote is wanted."""
-_COPIES = WireForm(
-    lambda copies: [[group, *sorted(nodes)] for group, nodes in copies.items()],
+"""An event that is not for people: the daemon should ask for `vote`, which says whether the tiebreaker is needed."""
+_REPLICAS = WireForm(
+    lambda replicas: [[group, *sorted(nodes)] for group, nodes in replicas.items()],
     lambda rows: {group: frozenset(nodes) for group, *nodes in rows},
 )
 _SETTINGS = partial_form(
     Settings,
-    "me role voters nodes witnesses weights timing profile third_vote store drain_deadline_ns directed config_id "
-    "groups placement copies",
+    "me role voters nodes witnesses weights timing profile tiebreaker store drain_deadline_ns directed config_id "
+    "groups placement replicas",
     timing=Annotated[Timing, ROW],
     config_id=Annotated[ConfigId, WireName("file")],
     placement=tuple[Annotated[Placed, ROW], ...],
-    copies=Annotated[object, _COPIES],
+    replicas=Annotated[object, _REPLICAS, WireName("copies")],
+    tiebreaker=Annotated[bool, WireName("third_vote")],
 )
 
 
@@ -66,14 +67,14 @@ class EngineConfig:
             weights=tuple(weights_table(weights) for weights in config.weights),
             timing=config.timing,
             profile=config.profile,
-            third_vote=has_third_vote(config),
-            store=config.third_vote if has_third_vote(config) else "",
+            tiebreaker=has_tiebreaker(config),
+            store=config.tiebreaker if has_tiebreaker(config) else "",
             drain_deadline_ns=int(config.drain_deadline_s * 1e9),
             directed=config.delivery is Delivery.DIRECTED,
             config_id=config_id(config, hash_key),
             groups=tuple(group.name for group in config.groups),
             placement=placement(config, hash_key),
-            copies=config.copies,
+            replicas=config.replicas,
             names={member.id: member.name for member in config.members},
         )
         places = {member.id: tuple(map(str, member.addresses)) for member in config.members}
@@ -99,9 +100,9 @@ class EngineConfig:
         return cls(settings, Endpoints(data["port"], places), rules, bytes.fromhex(data["mac"]) or None)
 
 
-def has_third_vote(config: ClusterConfig) -> bool:
-    """Only two nodes need a third vote: of three, two are a majority."""
-    return bool(config.third_vote) and len(config.members) == len(config.nodes) == len(config.voters) == 2
+def has_tiebreaker(config: ClusterConfig) -> bool:
+    """Only two nodes need a tiebreaker: of three, two are a majority."""
+    return bool(config.tiebreaker) and len(config.members) == len(config.nodes) == len(config.voters) == 2
 
 
 def _rule(data: Sequence[Any]) -> Rule:

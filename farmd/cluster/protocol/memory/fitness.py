@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which groups a node can serve. A group goes to the nodes with the smallest *burden* there; the others count as weight
-0, and stay members with their lease.
+"""Which groups a node can serve. A group goes to the nodes with the smallest *penalty* there; the others count as
+weight 0, and stay members with their lease.
 
 Nodes are judged against each other: a rule that nobody serves any more makes no node worse than another. Each node
-finds out by itself what hinders it. Its heartbeats carry its worst unavailability and its burden for each group. When a
-burden has become smaller the node says RECOVERING for a hold-down, which doubles with every repetition, so that an
-application that dies every second does not move clients every second.
+finds out by itself what makes it unavailable. Its heartbeats carry its worst unavailability and its penalty for each
+group. When a penalty has become smaller the node says RECOVERING for a hold-down, which doubles with every repetition,
+so that an application that dies every second does not move clients every second.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Timing
 from farmd.model.unavailability import Unavailability
 
-RULE_BURDEN = 2
-"""The burden of each rule without a listener. A node that is recovering adds 1."""
-FULL_BURDEN = 255
-"""The burden of a node that can serve nothing of the group."""
+RULE_PENALTY = 2
+"""The penalty of each rule without a listener. A node that is recovering adds 1."""
+FULL_PENALTY = 255
+"""The penalty of a node that can serve nothing of the group."""
 
 
 class Fitness:
@@ -26,13 +26,13 @@ class Fitness:
 
     def __init__(self, timing: Timing) -> None:
         self.there: dict[tuple[int, Unavailability], int] = {}
-        """How many rules of a group are hindered, and by what."""
+        """How many rules of a group are unavailable, and why."""
         self._until_ns: dict[int, int] = {}
         self._hold_down = HoldDown(timing)
         self.said = b""
         """For heartbeats: the worst unavailability of each group, without zeros at the end."""
-        self.burdens = b""
-        """For heartbeats: the burden of each group, without zeros at the end."""
+        self.penalties = b""
+        """For heartbeats: the penalty of each group, without zeros at the end."""
 
     def change(self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
         """`cause` now affects `count` rules of `group`; 0 or False: none.
@@ -51,7 +51,7 @@ class Fitness:
         self.note(now_ns)
 
     def renumber(self, now_ns: int, before: Settings, config: Settings) -> None:
-        """`config` replaces `before`: each group keeps its hindrances and hold-down, matched by name."""
+        """`config` replaces `before`: each group keeps its unavailability and hold-down, matched by name."""
         places = {name: group for group, name in enumerate(config.groups)}
         numbers = {group: places[name] for group, name in enumerate(before.groups) if name in places}
         self.there = {(numbers[group], why): count for (group, why), count in self.there.items() if group in numbers}
@@ -66,17 +66,17 @@ class Fitness:
         """Let hold-downs end; whether there is something new to say."""
         self._until_ns = {group: until_ns for group, until_ns in self._until_ns.items() if until_ns > now_ns}
         worst = dict.fromkeys(self._until_ns, Unavailability.RECOVERING)
-        burdens = dict.fromkeys(self._until_ns, 1)
+        penalties = dict.fromkeys(self._until_ns, 1)
         for (group, cause), count in self.there.items():
             if count:
                 worst[group] = max(cause, worst.get(group, Unavailability.NONE))
-                more = RULE_BURDEN * count if cause is Unavailability.NO_LISTENER else FULL_BURDEN
-                burdens[group] = min(burdens.get(group, 0) + more, FULL_BURDEN)
-        before = self.said, self.burdens
+                more = RULE_PENALTY * count if cause is Unavailability.NO_LISTENER else FULL_PENALTY
+                penalties[group] = min(penalties.get(group, 0) + more, FULL_PENALTY)
+        before = self.said, self.penalties
         groups = range(max(worst, default=-1) + 1)
         self.said = bytes(worst.get(group, Unavailability.NONE) for group in groups)
-        self.burdens = bytes(burdens.get(group, 0) for group in groups)
-        return (self.said, self.burdens) != before
+        self.penalties = bytes(penalties.get(group, 0) for group in groups)
+        return (self.said, self.penalties) != before
 
     def next_ns(self) -> int:
         """When a hold-down ends."""

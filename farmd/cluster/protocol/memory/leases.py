@@ -21,7 +21,7 @@ class Promises:
     """What this voter stands by: for each incarnation of a node, until when and under which view (rule 2).
 
     Promises are kept by incarnation, so that a stray message of an old incarnation can neither shorten nor release the
-    promise to a new one. An engine and its heirs count as one incarnation (`Heartbeat.line`).
+    promise to a new one. An engine and its successors count as one incarnation (`Heartbeat.line`).
     """
 
     def __init__(self, length_ns: int = 0) -> None:

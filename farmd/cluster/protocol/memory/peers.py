@@ -76,7 +76,7 @@ class Peer:
 
     @property
     def line(self) -> BootId | None:
-        """The boot id of the first engine in its line of heirs: see `Heartbeat.line`."""
+        """The boot id of the first engine in its line of successors: see `Heartbeat.line`."""
         return self.last.line or self.last.boot if self.last else None
 
     @property

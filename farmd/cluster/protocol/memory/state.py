@@ -18,10 +18,10 @@ from farmd.cluster.protocol.values.messages import Propose, Start
 from farmd.cluster.protocol.values.requests import RequestId
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MARGIN_NS, Settings
 from farmd.config.farm.values import BEATS_PER_LEASE
-from farmd.model.buckets import NO_OWNERS, PlaneOf
+from farmd.model.bitmaps import CLOSED, Bitmaps
+from farmd.model.buckets import NO_OWNERS, BitmapOf
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.planes import CLOSED, Planes
 from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, VoterSet, first_voter_set
 
 
@@ -52,7 +52,7 @@ class State:
     settings: Settings
     boot: BootId
     born_ns: int
-    plane_of: PlaneOf
+    bitmap_of: BitmapOf
     disk: VoterSet | None
     """The voter set that a power loss would leave here; None on a node that never wrote one."""
     me: NodeId = field(init=False)
@@ -115,7 +115,7 @@ class State:
     patience: SwitchPatience = field(default_factory=SwitchPatience)
 
     # Serving.
-    planes: tuple[Planes, ...] = field(init=False)
+    bitmaps: tuple[Bitmaps, ...] = field(init=False)
     written_deadline_ns: int = 0
     renewed_ns: int = NEVER_NS
     """From when the last lease counts."""
@@ -159,7 +159,7 @@ class State:
     gateway_asked_ns: int = FAR_NS
     """When the gateway was last asked; `FAR_NS` if farmd does not say."""
     vote_until_ns: int = 0
-    """Until then the third vote is ours; 0: it is not."""
+    """Until then the tiebreaker's vote is ours; 0: it is not."""
     wants_vote: bool = False
     paused_at_ns: int = NEVER_NS
     missed_ns: int = 0
@@ -195,7 +195,7 @@ class State:
         self.keep_time()
         self.adopted_ns = self.born_ns
         self.shares = self.contested = self.unanswered = (0,) * groups
-        self.planes = (CLOSED,) * groups
+        self.bitmaps = (CLOSED,) * groups
 
     @property
     def silent_until_ns(self) -> int:
@@ -434,11 +434,11 @@ class State:
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the node contradicts itself (for tests and simulation)."""
-        for planes, share in zip(self.planes, self.shares, strict=True):
-            assert planes.own & planes.held == 0, "a bucket is both owned and held"
-            assert planes.fresh & ~planes.own == 0, "a bucket is fresh but not owned"
-            assert planes.own & ~share == 0, "a bucket is open that the adopted view gives to another node (rule 5)"
-            assert self.is_node or planes.claims == 0, "a witness serves"
+        for bitmaps, share in zip(self.bitmaps, self.shares, strict=True):
+            assert bitmaps.own & bitmaps.held == 0, "a bucket is both owned and held"
+            assert bitmaps.fresh & ~bitmaps.own == 0, "a bucket is fresh but not owned"
+            assert bitmaps.own & ~share == 0, "a bucket is open that the adopted view gives to another node (rule 5)"
+            assert self.is_node or bitmaps.claims == 0, "a witness serves"
         assert not self.opened or (self.started and self.lease.proven), "opened without START and lease (rule 6)"
         assert self.voting or not self.clear, "a voter echoes leases in its restart wait (rule 7)"
         assert self.reserved >= self.view.ballot, "a ballot was adopted below one that was refused (rule 4)"

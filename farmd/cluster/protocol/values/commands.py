@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.cluster.protocol.values.messages import ClusterMessage
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, MemberState, NodeId
-from farmd.model.planes import Planes
 from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, View, VoterSet
 
 
 @dataclass(frozen=True, slots=True)
-class WritePlanes:
-    """Write every group's planes to the kernel."""
+class WriteBitmaps:
+    """Write every group's bitmaps to the kernel."""
 
-    planes: tuple[Planes, ...]
+    bitmaps: tuple[Bitmaps, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +37,9 @@ class WriteRoutes:
 
 @dataclass(frozen=True, slots=True)
 class ReplaySyns:
-    """Replay to our stack the unanswered SYNs of these buckets (a plane a group) that came at or after `since_ns`."""
+    """Replay to our stack the unanswered SYNs of these buckets (a bitmap a group) that came at or after `since_ns`."""
 
-    planes: tuple[int, ...]
+    bitmaps: tuple[int, ...]
     since_ns: int
 
 
@@ -66,7 +66,8 @@ class Remember:
 
 @dataclass(frozen=True, slots=True)
 class WantVote:
-    """Get the third vote for this node, and keep it. If not `wanted`: end the grant (`Node.vote`), then free it."""
+    """Get the tiebreaker's vote for this node, and keep it. If not `wanted`: end the grant (`Node.vote`), then free
+    it."""
 
     wanted: bool
 
@@ -112,7 +113,7 @@ class Halt:
 
 
 Command = (
-    WritePlanes
+    WriteBitmaps
     | WriteLease
     | WriteTables
     | Remember
@@ -125,7 +126,7 @@ Command = (
     | Happened
     | Halt
 )
-"""Executed strictly in list order: planes are released before the message that promises it (rule 5)."""
+"""Executed strictly in list order: bitmaps are released before the message that promises it (rule 5)."""
 
 
 class Phase(StrEnum):
@@ -158,7 +159,7 @@ class PeerStatus:
     held: int
     config_ids: tuple[ConfigId, ...]
     """The configurations that the member could use. The first is that of its present farm.toml."""
-    hindered: bytes = b""
+    unavailable: bytes = b""
     """By group, the `Unavailability` that the member reports; groups beyond the end have none."""
 
 
@@ -186,7 +187,7 @@ class NodeStatus:
     deadline_ns: int
     exclusive: bool
     """False while a node of an `available` farm serves without its peer's consent."""
-    planes: tuple[Planes, ...]
+    bitmaps: tuple[Bitmaps, ...]
     peers: tuple[PeerStatus, ...]
     """By number."""
     founded: bool

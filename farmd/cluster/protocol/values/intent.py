@@ -9,7 +9,7 @@ from farmd.cluster.protocol.values.requests import RequestId
 from farmd.model.nodes import NodeId
 from farmd.model.view import NO_DEPARTURES, Departures, View
 
-Hindered = tuple[frozenset[NodeId], ...]
+UnavailableNodes = tuple[frozenset[NodeId], ...]
 """By group, the nodes that count as weight 0 there; () if there are none."""
 
 
@@ -22,14 +22,14 @@ class ViewIntent:
     leaving: frozenset[NodeId]
     answered: tuple[RequestId, ...]
     """See `Propose.answered`."""
-    hindered: Hindered = ()
+    unavailable: UnavailableNodes = ()
     departures: Departures = NO_DEPARTURES
     is_asked: bool = False
     """`answered` has a request that the adopted view has not carried out."""
 
     def differ(self, view: View) -> bool:
         """Whether these wishes need a view other than `view`."""
-        said = (self.drained, self.weights, self.hindered) == (view.drained, view.weights, view.hindered)
+        said = (self.drained, self.weights, self.unavailable) == (view.drained, view.weights, view.unavailable)
         return not said or self.departures != view.departures or self.is_asked
 
     def among(self, nodes: frozenset[NodeId]) -> ViewIntent:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What nodes say to each other, and its binary form.
 
-Numbers are big-endian. Every message starts with one byte that names its kind. A set of nodes is a 64-bit mask. Planes
+Numbers are big-endian. Every message starts with one byte that names its kind. A set of nodes is a 64-bit mask. Bitmaps
 and owner maps are deflated; what comes out is bounded before it is unpacked. `decode` raises `WireError` for a message
 that it cannot read, and raises nothing else.
 
@@ -87,13 +87,13 @@ class Heartbeat:
     heard: tuple[Heard, ...]
     config_ids: tuple[ConfigId, ...] = ()
     """The configurations that the sender could use. The first is that of its present farm.toml (`State.offers`)."""
-    hindered: bytes = b""
+    unavailable: bytes = b""
     """By group, why it cannot serve new clients there (`Unavailability`); groups beyond the end are fine."""
-    burdens: bytes = b""
+    penalties: bytes = b""
     """By group, how much of it the node cannot serve (`fitness.py`)."""
     line: BootId = _UNKNOWN
-    """The boot id of the first engine in a line of heirs. Voters support an heir at once, without waiting for their
-    promises to its ancestors to end."""
+    """The boot id of the first engine in a line of successors. Voters support a successor at once, without waiting for
+    their promises to its ancestors to end."""
     deaf: bool = False
     """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
     writing: bool = False
@@ -159,7 +159,7 @@ class Propose:
 class Promise:
     """I have adopted `ballot` and released what it does not give me.
 
-    `claims` (a plane a group) are the buckets of which the sender may have connections.
+    `claims` (a bitmap a group) are the buckets of which the sender may have connections.
     """
 
     ballot: Ballot
@@ -169,7 +169,7 @@ class Promise:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Rule 6. `contested` has a plane a group: buckets that a live node other than the owner claims.
+    """Rule 6. `contested` has a bitmap a group: buckets that a live node other than the owner claims.
 
     `holders` names those nodes, in layers by group (`farmd.model.routes`); only a directed farm sends it.
     """
@@ -245,9 +245,9 @@ def _heartbeat(message: Heartbeat) -> bytes:
     )  # fmt: skip
     heard = (_HEARD.pack(*one) for one in message.heard)
     config_ids = (NUMBER.pack(config_id) for config_id in message.config_ids)
-    tail = (BYTE.pack(len(message.config_ids)), *config_ids, BYTE.pack(len(message.hindered)), message.hindered)
-    burdens = (BYTE.pack(len(message.burdens)), message.burdens, NUMBER.pack(message.line))
-    return b"".join((head, pack_ballot(message.ballot), *heard, *tail, *burdens))
+    tail = (BYTE.pack(len(message.config_ids)), *config_ids, BYTE.pack(len(message.unavailable)), message.unavailable)
+    penalties = (BYTE.pack(len(message.penalties)), message.penalties, NUMBER.pack(message.line))
+    return b"".join((head, pack_ballot(message.ballot), *heard, *tail, *penalties))
 
 
 # Most of a heartbeat is as it was in the sender's last one, so those parts are read once.
@@ -267,12 +267,12 @@ def _read_flags(flags: int) -> dict[str, Any]:
 def _read_abilities(packed: bytes) -> dict[str, Any]:
     reader = Reader(packed)
     config_ids = tuple(map(ConfigId, reader.many(2, reader.number)))
-    hindered = reader.block(reader.take(BYTE)[0])
-    if len(hindered) > MAX_GROUPS or max(hindered, default=0) > max(Unavailability):
-        raise WireError(f"a heartbeat that is hindered by {hindered.hex()}")
-    burdens = reader.block(reader.take(BYTE)[0])
+    unavailable = reader.block(reader.take(BYTE)[0])
+    if len(unavailable) > MAX_GROUPS or max(unavailable, default=0) > max(Unavailability):
+        raise WireError(f"a heartbeat that is unavailable for {unavailable.hex()}")
+    penalties = reader.block(reader.take(BYTE)[0])
     line = BootId(reader.number())
-    return {"config_ids": config_ids, "hindered": hindered, "burdens": burdens, "line": line}
+    return {"config_ids": config_ids, "unavailable": unavailable, "penalties": penalties, "line": line}
 
 
 @lru_cache(maxsize=4 * MAX_NODES)
@@ -285,7 +285,7 @@ def _read_heartbeat(packed: bytes) -> Heartbeat:
     entries = reader.block(count * _HEARD.size)
     nodes, flags_of = entries[:: _HEARD.size], entries[_HEARD.size - 1 :: _HEARD.size]
     if max(nodes, default=0) >= MAX_NODES or flags_of.strip(_BOOLS):
-        raise WireError("a heartbeat that hears strangers")
+        raise WireError("a heartbeat that hears unknown nodes")
     heard = tuple(map(Heard._make, _HEARD.iter_unpack(entries)))
     same: dict[str, Any] = _read_flags(flags) | _read_abilities(reader.rest())
     return Heartbeat(BootId(boot), seq, ballot, established=established, held=held, heard=heard, **same)
@@ -325,7 +325,7 @@ def _propose(message: Propose) -> bytes:
     departures = (RequestId(node, _UNKNOWN, node in view.departures.drained) for node in view.departures.waiting)
     answered = [_REQUEST_ID.pack(one.node, one.boot, one.number) for one in (*message.answered, *sorted(departures))]
     head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(answered))
-    idle = view.hindered or (frozenset(),) * len(view.weights)
+    idle = view.unavailable or (frozenset(),) * len(view.weights)
     each = zip(view.weights, view.owners, idle, strict=True)
     groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in each)
     rules = b"".join(map(NUMBER.pack, (view.config_id, mask_of(view.lacking), view.lease_ns))) + pack_voter_set(
@@ -349,11 +349,11 @@ def _read_propose(reader: Reader) -> Propose:
     groups = packing.inflate(reader.rest(), MAX_NODES + BUCKETS + NUMBER.size)
     weights = tuple(group[:MAX_NODES] for group in groups)
     owners = tuple(group[MAX_NODES : -NUMBER.size] for group in groups)
-    hindered = tuple(nodes_of(*NUMBER.unpack(group[-NUMBER.size :])) for group in groups)
+    unavailable = tuple(nodes_of(*NUMBER.unpack(group[-NUMBER.size :])) for group in groups)
     view = View(
         ballot, nodes_of(members), nodes_of(drained), weights, owners, config_id, voter_set, nodes_of(lacking), lease_ns
     )
-    view = replace(view, hindered=hindered if any(hindered) else (), departures=departures)
+    view = replace(view, unavailable=unavailable if any(unavailable) else (), departures=departures)
     if any(set(group) - view.members - {NOBODY} for group in owners):
         raise WireError("buckets owned by nodes that are not members")
     return Propose(view, flag_of(started), tuple(one for one in requests if one.boot != _UNKNOWN))
@@ -414,11 +414,11 @@ def encode(message: ClusterMessage) -> bytes:
         case Propose():
             return b"\x05" + _propose(message)
         case Promise(ballot, voting, claims):
-            return b"\x06" + pack_ballot(ballot) + BYTE.pack(voting) + packing.pack_planes(claims)
+            return b"\x06" + pack_ballot(ballot) + BYTE.pack(voting) + packing.pack_bitmaps(claims)
         case Start(holders=holders) if any(holders):
             return b"\x0a" + pack_ballot(message.ballot) + packing.pack_holders(message.contested, holders)
         case Start(ballot, contested):
-            return b"\x07" + pack_ballot(ballot) + packing.pack_planes(contested)
+            return b"\x07" + pack_ballot(ballot) + packing.pack_bitmaps(contested)
         case Goodbye(boot):
             return b"\x08" + NUMBER.pack(boot)
         case Ask():
@@ -433,8 +433,8 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     3: _read_prevote_reply,
     4: lambda reader: Fetch(),
     5: _read_propose,
-    6: lambda reader: Promise(reader.ballot(), reader.flag(), packing.unpack_planes(reader.rest())),
-    7: lambda reader: Start(reader.ballot(), packing.unpack_planes(reader.rest())),
+    6: lambda reader: Promise(reader.ballot(), reader.flag(), packing.unpack_bitmaps(reader.rest())),
+    7: lambda reader: Start(reader.ballot(), packing.unpack_bitmaps(reader.rest())),
     8: lambda reader: Goodbye(BootId(reader.take(NUMBER)[0])),
     9: _read_ask,
     10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bucket maps and planes in messages: deflated, and bounded before they are unpacked."""
+"""Bucket maps and bitmaps in messages: deflated, and bounded before they are unpacked."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import zlib
 from collections.abc import Sequence
 
 from farmd.cluster.protocol.values.binary import WireError
-from farmd.model.buckets import BUCKETS, NOBODY, PLANE_BYTES
+from farmd.model.buckets import BITMAP_BYTES, BUCKETS, NOBODY
 from farmd.model.nodes import MAX_NODES
 from farmd.model.routes import MAX_HOLDERS
 from farmd.model.rules import MAX_GROUPS
 
 _LARGEST = 60_000
-"""The most bytes of deflated planes and holders in one START. All of its pieces must arrive, or none counts."""
+"""The most bytes of deflated bitmaps and holders in one START. All of its pieces must arrive, or none counts."""
 _GROUPS = struct.Struct(">B")
 
 Holders = tuple[tuple[bytes, ...], ...]
@@ -33,26 +33,26 @@ def inflate(data: bytes, record: int, most: int = MAX_GROUPS) -> list[bytes]:
     return [plain[at : at + record] for at in range(0, len(plain), record)]
 
 
-def pack_planes(planes: Sequence[int]) -> bytes:
-    """Planes of all groups."""
-    return zlib.compress(b"".join(plane.to_bytes(PLANE_BYTES, "little") for plane in planes), 1)
+def pack_bitmaps(bitmaps: Sequence[int]) -> bytes:
+    """Bitmaps of all groups."""
+    return zlib.compress(b"".join(bitmap.to_bytes(BITMAP_BYTES, "little") for bitmap in bitmaps), 1)
 
 
-def unpack_planes(data: bytes) -> tuple[int, ...]:
-    """The inverse of `pack_planes`."""
-    return tuple(int.from_bytes(plane, "little") for plane in inflate(data, PLANE_BYTES))
+def unpack_bitmaps(data: bytes) -> tuple[int, ...]:
+    """The inverse of `pack_bitmaps`."""
+    return tuple(int.from_bytes(bitmap, "little") for bitmap in inflate(data, BITMAP_BYTES))
 
 
 def pack_holders(contested: Sequence[int], holders: Holders) -> bytes:
-    """The planes of all groups, and their layers.
+    """The bitmaps of all groups, and their layers.
 
     Layers that do not fit into `_LARGEST` are left out, last holders first: without a START nobody would serve.
     """
-    planes = b"".join(plane.to_bytes(PLANE_BYTES, "little") for plane in contested)
-    planes = planes.ljust(_planes_maps(len(contested)) * BUCKETS, b"\0")
+    bitmaps = b"".join(bitmap.to_bytes(BITMAP_BYTES, "little") for bitmap in contested)
+    bitmaps = bitmaps.ljust(_bitmaps_maps(len(contested)) * BUCKETS, b"\0")
     for most in range(max(map(len, holders)), -1, -1):
         kept = [layers[:most] for layers in holders]
-        body = zlib.compress(planes + b"".join(layer for layers in kept for layer in layers), 1)
+        body = zlib.compress(bitmaps + b"".join(layer for layers in kept for layer in layers), 1)
         if len(body) <= _LARGEST:
             break
     return b"".join((_GROUPS.pack(len(kept)), bytes(map(len, kept)), body))
@@ -64,21 +64,21 @@ def unpack_holders(data: bytes) -> tuple[tuple[int, ...], Holders]:
     depths = data[1 : 1 + groups]
     if not 0 < groups <= MAX_GROUPS or len(depths) != groups or max(depths) > MAX_HOLDERS:
         raise WireError(f"a START of {groups} groups with up to {max(depths, default=0)} holders of a bucket")
-    plane_maps = _planes_maps(groups)
-    maps = inflate(data[1 + groups :], BUCKETS, plane_maps + sum(depths))
-    if len(maps) != plane_maps + sum(depths):
-        raise WireError(f"{len(maps)} maps where {plane_maps + sum(depths)} are told")
-    if any(set(layer) - _HOLDERS for layer in maps[plane_maps:]):
+    bitmap_maps = _bitmaps_maps(groups)
+    maps = inflate(data[1 + groups :], BUCKETS, bitmap_maps + sum(depths))
+    if len(maps) != bitmap_maps + sum(depths):
+        raise WireError(f"{len(maps)} maps where {bitmap_maps + sum(depths)} are told")
+    if any(set(layer) - _HOLDERS for layer in maps[bitmap_maps:]):
         raise WireError("buckets held by nodes that cannot be")
-    planes, layers = b"".join(maps[:plane_maps]), iter(maps[plane_maps:])
-    cut = (planes[at : at + PLANE_BYTES] for at in range(0, groups * PLANE_BYTES, PLANE_BYTES))
-    contested = tuple(int.from_bytes(plane, "little") for plane in cut)
+    bitmaps, layers = b"".join(maps[:bitmap_maps]), iter(maps[bitmap_maps:])
+    cut = (bitmaps[at : at + BITMAP_BYTES] for at in range(0, groups * BITMAP_BYTES, BITMAP_BYTES))
+    contested = tuple(int.from_bytes(bitmap, "little") for bitmap in cut)
     return contested, tuple(tuple(next(layers) for _ in range(depth)) for depth in depths)
 
 
 _HOLDERS = frozenset((*range(MAX_NODES), NOBODY))
 
 
-def _planes_maps(groups: int) -> int:
-    """How many owner maps' worth of bytes the planes of so many groups fill."""
-    return -(-groups * PLANE_BYTES // BUCKETS)
+def _bitmaps_maps(groups: int) -> int:
+    """How many owner maps' worth of bytes the bitmaps of so many groups fill."""
+    return -(-groups * BITMAP_BYTES // BUCKETS)

@@ -47,10 +47,10 @@ class Settings:
     weights: tuple[bytes, ...]
     timing: Timing
     profile: Profile = Profile.EXCLUSIVE
-    third_vote: bool = False
-    """Two nodes that lose each other ask a store which of them goes on (`farmd.cluster.protocol.third_vote`)."""
+    tiebreaker: bool = False
+    """Two nodes that lose each other ask a store which of them goes on (`farmd.cluster.protocol.tiebreaker`)."""
     store: str = ""
-    """Which store that is. Empty without a third vote."""
+    """Which store that is. Empty without a tiebreaker."""
     drain_deadline_ns: int = 3_600_000_000_000
     """After this long, connections of moved buckets are no longer kept."""
     directed: bool = False
@@ -61,7 +61,7 @@ class Settings:
     """Names, by which groups keep their weights and buckets when another configuration comes into force."""
     placement: tuple[Placed, ...] = ()
     """Which clients share a bucket."""
-    copies: Mapping[int, frozenset[NodeId]] = field(default_factory=dict)
+    replicas: Mapping[int, frozenset[NodeId]] = field(default_factory=dict)
     """By group of a database, the two nodes that have its data."""
     names: Mapping[NodeId, str] = field(default_factory=dict)
     """For the text of events; a node without a name is called by its number."""
@@ -87,12 +87,12 @@ class Settings:
     @property
     def fenced(self) -> frozenset[int]:
         """Groups of databases: when another node takes them, this one must not answer their clients any more."""
-        return frozenset(self.copies)
+        return frozenset(self.replicas)
 
     @property
     def may_be_alone(self) -> bool:
-        """Without a majority the gateway or the third vote may let this node serve alone."""
-        return self.profile is Profile.AVAILABLE or self.third_vote
+        """Without a majority the gateway or the tiebreaker may let this node serve alone."""
+        return self.profile is Profile.AVAILABLE or self.tiebreaker
 
     @property
     def contact_ns(self) -> int:

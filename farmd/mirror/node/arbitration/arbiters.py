@@ -48,7 +48,8 @@ class Arbiter(Protocol):
         """Return what the register holds."""
 
     def note_own_generation(self, generation: Generation) -> None:
-        """Notify the arbiter that this node's copy now has `generation`. BLANK: the copy is new, or was given up."""
+        """Notify the arbiter that this node's replica now has `generation`. BLANK: the replica is new, or was given
+        up."""
 
 
 class OperatorArbiter:
@@ -76,7 +77,7 @@ class OperatorArbiter:
         return self._read()
 
     def note_own_generation(self, generation: Generation) -> None:
-        """Write the copy's generation into the register, unless that has a higher epoch. BLANK empties the register.
+        """Write the replica's generation into the register, unless that has a higher epoch. BLANK empties the register.
 
         A failed write is ignored: the record has the generation.
         """
@@ -150,7 +151,7 @@ class StoreArbiter:
         except ValueError as error:
             step = (
                 "Find out what happened to it, then delete it where the arbiter keeps it. A running primary writes it "
-                "again; if nobody is primary, promote the right copy with --accept stale"
+                "again; if nobody is primary, promote the right replica with --accept stale"
             )
             if isinstance(error, ForeignRegister):
                 step = (
@@ -170,7 +171,7 @@ def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
         return StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), config.mirror, mirror, me)
     if kind == "file":
         path = Path(where)
-        if path.is_dir():  # A shared folder, which may also hold a farm's third vote. Each mirror gets a file there.
+        if path.is_dir():  # A shared folder, which may also hold a farm's tiebreaker. Each mirror gets a file there.
             path /= config.mirror
         return StoreArbiter(FolderStore(path.parent), path.name, mirror, me)
     if kind != "operator":

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Remembers, also over a restart, which arbiters this node has left since its copy got its generation.
+"""Remembers, also over a restart, which arbiters this node has left since its replica got its generation.
 
-The register of such an arbiter may still name that generation, although the copy is stale: 1. both nodes change to
+The register of such an arbiter may still name that generation, although the replica is stale: 1. both nodes change to
 another arbiter, which lets the peer go on alone; 2. this node returns to the former arbiter, which grants its claim.
 """
 
@@ -22,12 +22,12 @@ class FormerArbiters:
         self._file = FlagFile(folder / "arbiters")
         self._current = ""
         self._left_at: dict[str, str] = {}
-        """For each former arbiter: the generation of this copy when the node left it."""
+        """For each former arbiter: the generation of this replica when the node left it."""
         with suppress(ValueError):  # The file is missing or damaged.
             self._current, self._left_at = json.loads(self._file.detail)
 
     def note_current(self, arbiter: str, generation: Generation) -> None:
-        """This node asks `arbiter` from now on, and its copy has `generation`."""
+        """This node asks `arbiter` from now on, and its replica has `generation`."""
         if arbiter != self._current:
             left = self.left_at(generation) | {self._current} - {""}
             self._current, self._left_at = arbiter, dict.fromkeys(left, str(generation))
@@ -39,7 +39,7 @@ class FormerArbiters:
             self._write()
 
     def left_at(self, generation: Generation) -> set[str]:
-        """The arbiters that this node has left while its copy had `generation`."""
+        """The arbiters that this node has left while its replica had `generation`."""
         return {arbiter for arbiter, then in self._left_at.items() if then == str(generation)}
 
     def _write(self) -> None:

@@ -10,7 +10,7 @@ at its arbiter, they do use the same register, because a generation has a random
 Settings and fault travel in the message `register`, which also says whether the sender's file system takes no changes
 (`_UNWRITABLE`). A node sends it when it connects, when its fault changes, and every two seconds
 (`AddressMonitor`). If its field `asks` has a number, the peer reads the register at once, and replies with that number
-in `answers`. Before it replies, a peer with a blank copy also checks whether it has files (`has_files`).
+in `answers`. Before it replies, a peer with a blank replica also checks whether it has files (`has_files`).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from farmd.findings.catalogue.agent import (
     REPLICA_IS_EMPTY,
     REPLICA_MAY_BE_STALE,
 )
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.node.arbitration.arbiters import Arbiter, OperatorArbiter
 from farmd.mirror.node.arbitration.former_arbiters import FormerArbiters
 from farmd.mirror.node.context import AgentContext
@@ -50,7 +50,7 @@ from farmd.trees.native import excludes
 _READ_S = 5.0
 """A reading that takes longer counts as failed, as on a shared disk that hangs."""
 _CONNECT_S = 5.0
-"""Seconds for which the first promotion of an empty copy waits for the peer to connect."""
+"""Seconds for which the first promotion of an empty replica waits for the peer to connect."""
 _POLL_S = 0.005
 _STRONGEST_FIRST = list(AckMode)
 _OPERATOR = "operator"
@@ -75,7 +75,7 @@ class FailoverCheck:
         self._is_unwritable = False
         """The last check has found that this node's file system takes no changes."""
         self._has_files = False
-        """At the peer's last question, this copy was blank and had files."""
+        """At the peer's last question, this replica was blank and had files."""
         self.file_fault = ""
         """Why this node does not go by its mirror.toml; "" if it does. `AddressMonitor` sets this."""
         self.former_arbiters = FormerArbiters(agent.folder)
@@ -195,7 +195,7 @@ class FailoverCheck:
         return f"{self._peer} {self._said.fault}" if self._said.fault else ""
 
     @property
-    def is_peer_copy_unwritable(self) -> bool:
+    def is_peer_replica_unwritable(self) -> bool:
         """The peer says that its file system takes no changes: see `why_unwritable`."""
         return self._said.is_unwritable
 
@@ -229,7 +229,7 @@ class FailoverCheck:
         """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
         if not await self._ask():
             raise PEER_DOES_NOT_SAY.error(peer=self._peer)
-        if self.is_peer_copy_unwritable:
+        if self.is_peer_replica_unwritable:
             raise PEER_TAKES_NO_CHANGES.error(peer=self._peer)
         if self.peer_fault:
             raise PEER_LACKS_ARBITER.error(cause=self.peer_fault)
@@ -251,7 +251,8 @@ class FailoverCheck:
             raise PROMOTION_WITHOUT_ARBITER.error(fault=self._fault)
 
     async def refuse_empty_content(self) -> None:
-        """Raise Refused if this copy is empty, and the peer's blank copy has files, or the peer cannot be asked."""
+        """Raise Refused if this replica is empty, and the peer's blank replica has files, or the peer cannot be
+        asked."""
         if await asyncio.to_thread(has_files, self._agent.config, self._agent.folder):
             return
         with suppress(TimeoutError):  # The peer may have started a moment ago.
@@ -267,7 +268,7 @@ class FailoverCheck:
         raise REPLICA_IS_EMPTY.error(peer=self._peer, found=found, remedy=step)
 
     def refuse_promotion(self) -> None:
-        """Raise Refused if this copy may lack writes of the peer, and this node's arbiter cannot know that."""
+        """Raise Refused if this replica may lack writes of the peer, and this node's arbiter cannot know that."""
         config, record = self._agent.config, self._agent.core.record
         peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
         if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
@@ -289,7 +290,7 @@ class FailoverCheck:
     def _doubt_by_arbiters(self, peer_served_last: bool) -> str:
         """This node has changed to `operator`, or back to a former arbiter, since it got its generation; else "".
 
-        Such a register names this copy, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
+        Such a register names this replica, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
         """
         arbiter, theirs, mine = self._agent.config.arbiter, self._agent.peer.hello, self._agent.core.record.generation
         former = self.former_arbiters.left_at(mine)
@@ -301,9 +302,9 @@ class FailoverCheck:
 
 
 def has_files(config: MirrorConfig, folder: Path) -> bool:
-    """Whether this node's copy has more than folders, lost+found and excluded files. True if it cannot be read.
+    """Whether this node's replica has more than folders, lost+found and excluded files. True if it cannot be read.
 
-    An empty copy that becomes a mirror's first content erases the peer's files.
+    An empty replica that becomes a mirror's first content erases the peer's files.
     """
     try:
         return any(_has_files(backing(folder, each), each.exclude) for each in config.directories)

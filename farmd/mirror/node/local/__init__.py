@@ -3,7 +3,7 @@
 
 The mirror's folder holds:
 
-    mirror.toml    the settings; `started-with` has those of the last start, for use while mirror.toml has a mistake
+    mirror.toml    the settings; `started-with` has those of the last start, for use while mirror.toml has an error
     record         what the core must know after a crash; `register` is the node's own, with the arbiter `operator`
     journal        the activity log
     directories    the identities of the replicated directories

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds out from the files' times when the copy was last written, and whether that was while no agent ran.
+"""Finds out from the files' times when the replica was last written, and whether that was while no agent ran.
 
-The table of mounts cannot show such writes. After a reboot it has no trace of a cover that somebody had unmounted. It
-does show a disk that was mounted over a cover late at boot, but usually no program has written to such a disk.
+The table of mounts cannot show such writes. After a reboot it has no trace of a guard mount that somebody had
+unmounted. It does show a disk that was mounted over a guard mount late at boot, but usually no program has written to
+such a disk.
 
 Only an agent that stops cleanly notes the time of its stop. So a crash or a power cut never raises an alarm here.
 """
@@ -17,9 +18,9 @@ from pathlib import Path
 
 from farmd.base.clock import boot_ns
 from farmd.config.mirror.reader import MirrorConfig
-from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
+from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.node.local.snapshot import walk
 
 _STOPPED_AT = "stopped-at"
@@ -27,7 +28,7 @@ _STOPPED_AT = "stopped-at"
 
 
 def note_stop(folder: Path, wall_offset_ns: int) -> None:
-    """Note the time of the agent's stop. The mirror's own writes to the copy are all older.
+    """Note the time of the agent's stop. The mirror's own writes to the replica are all older.
 
     `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, this
     notes the time that it would show otherwise. The mirror's own writes must not look newer than the stop.
@@ -37,25 +38,26 @@ def note_stop(folder: Path, wall_offset_ns: int) -> None:
 
 
 def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
-    """Before the agent changes the copy: set the flag BYPASSED if a file is newer than the last stop. Raises OSError.
+    """Before the agent changes the replica: set the flag BYPASSED if a file is newer than the last stop. Raises
+    OSError.
 
-    The search may visit every name. So it runs only if the copy is in doubt already (MUST_COMPARE_ALL).
+    The search may visit every name. So it runs only if the replica is in doubt already (MUST_COMPARE_ALL).
     """
     stop = FlagFile(folder / _STOPPED_AT)
     if (stopped_ns := stop.detail) and FlagFile(folder / MUST_COMPARE_ALL).is_set:
         for each in config.directories:
             with suppress(OSError):  # The resync reports what cannot be read.
-                if _was_written(covers.backing(folder, each), int(stopped_ns)):
-                    covers.note_bypass(folder, each.path)
+                if _was_written(guard_mounts.backing(folder, each), int(stopped_ns)):
+                    guard_mounts.note_bypass(folder, each.path)
     stop.clear()
     with suppress(OSError):  # The disk may be full at the next stop. If it is full now, the agent still starts.
         stop.reserve()
 
 
 def last_write_s(config: MirrorConfig, folder: Path) -> float | None:
-    """When a file of the copy was last written, in seconds since 1970. Visits every file. None: unknown."""
+    """When a file of the replica was last written, in seconds since 1970. Visits every file. None: unknown."""
     with suppress(OSError):
-        names = itertools.chain.from_iterable(walk(covers.backing(folder, each)) for each in config.directories)
+        names = itertools.chain.from_iterable(walk(guard_mounts.backing(folder, each)) for each in config.directories)
         return max((min(one.st_mtime, one.st_ctime) for _, one in names if stat.S_ISREG(one.st_mode)), default=None)
     return None
 

@@ -18,17 +18,17 @@ from farmd.base.files.mount_table import MountEntry, MountTable
 from farmd.base.files.slots import reserve
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.replica import PROMOTION_UNWRITABLE, RECORD_DAMAGED, UNWRITABLE_BESIDE_PRIMARY
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.protocol.events import DiskSpace, LocalFailure
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 
 RECEIVER_FOLDER = "receiver"
-"""The folder for what the receiving process writes besides the copy: the checksum engine's memos, and two files.
+"""The folder for what the receiving process writes besides the replica: the checksum engine's memos, and two files.
 
 A *memo* lets a comparison skip files that were equal last time and have not changed since (`cext/checksum/memo.h`).
 The primary's agent keeps its own memos in this folder, too.
-The two files are `untrusted` and `before` (see `copy_state`). A hostile receiver can put anything there.
+The two files are `untrusted` and `before` (see `replica_state`). A hostile receiver can put anything there.
 So the agent follows no link in this folder, and opens only regular files (`open_regular`).
 """
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
@@ -65,7 +65,7 @@ class RecordFile:
             step = (
                 f"Run `farmctl mirror remove {name} --json` here. If the mirror belongs to a module, it then starts "
                 "over by itself. If not, create it again with its old --id (data.mirror in that answer), and start it. "
-                "The other node's copy then overwrites this copy"
+                "The other node's replica then overwrites this replica"
             )
             raise RECORD_DAMAGED.error(path=str(path), cause=error, remedy=step) from error
         self.record: MirrorRecord | None = found[0] if found else None
@@ -129,12 +129,14 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
     have no path (`filesystem.compose`), so nobody can remount them: only a restart of the agent replaces them.
     """
     real = next((each for each in reversed(table.way_to(path)) if each.mount.device == own.mount.device), own)
-    is_hidden = real.path == path  # A remount there would reach only the cover.
+    is_hidden = real.path == path  # A remount there would reach only the guard mount.
     if real is own or (is_hidden and real.is_writable and own.is_writable):
         return _how_to_remount(own.path)
     if own.is_writable and not is_hidden:
         return _how_to_remount(real.path)
-    first = f"`farmctl mirror stop {name}` here, " + f"`umount {shlex.quote(str(path))}` (the cover), " * is_hidden
+    first = (
+        f"`farmctl mirror stop {name}` here, " + f"`umount {shlex.quote(str(path))}` (the guard mount), " * is_hidden
+    )
     last = f"`farmctl mirror start {name}` (for a module's mirror see `farmctl help disk-failed`)"
     return f"{_how_to_remount(real.path, first)}, then {last}"
 
@@ -151,7 +153,7 @@ def why_shut_down(config: MirrorConfig, folder: Path) -> str:
 
 
 def why_unwritable(config: MirrorConfig, folder: Path) -> str:
-    """Why this node's copy takes no changes, and what to do; "" if it is mounted writable."""
+    """Why this node's replica takes no changes, and what to do; "" if it is mounted writable."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"run {stop} here, unmount the directory and then its file system,"
     check += " restart the services that still hold it (`grep -lw DEVICE /proc/*/mountinfo` finds their processes;"
@@ -164,7 +166,7 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     for each in config.directories:
         place = backing(folder, each)
         if (own := mounts.get(place)) is None:
-            return f"somebody unmounted {place}, where this node reaches its copy. Run {stop} here, then {start}"
+            return f"somebody unmounted {place}, where this node reaches its replica. Run {stop} here, then {start}"
         if "emergency_ro" in own.options:  # An ext4 after an error. Btrfs and older kernels show only "ro".
             cause = f"the file system of {each.path} became read-only after an error"
             return f"{cause}; `dmesg` says why. To repair it, {check}"

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what an agent works with: first its lock, then its record, then the backing directories below their covers."""
+"""Opens what an agent works with: first its lock, then its record, then the backing directories below their guard
+mounts."""
 
 from __future__ import annotations
 
@@ -10,11 +11,11 @@ from farmd.base.clock import boot_ns
 from farmd.channel.keys import Keys
 from farmd.compat.activity_log import drop_old_activity_log
 from farmd.config.mirror.reader import MirrorConfig, remember
-from farmd.mirror.datapath import covers, directories, directory_identity
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
+from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.packing import refuse_half_removed
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.node.local import disk
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.model.generation import BLANK
@@ -39,28 +40,30 @@ class AgentFiles:
             self.image.drop()
         directories.clear(config, folder)
         for each in config.directories:
-            covers.refuse_if_cover_moved(folder, each)
+            guard_mounts.refuse_if_guard_mount_moved(folder, each)
         self.record = disk.RecordFile(folder / "record")
-        holds_copy = self.record.record is not None and self.record.record.generation != BLANK
+        holds_replica = self.record.record is not None and self.record.record.generation != BLANK
         self.receiver_folder = disk.open_receiver_folder(folder)
-        """A descriptor of the folder in which the receiving process may write besides the copy."""
-        for name in (UNTRUSTED, MUST_COMPARE_ALL, covers.BYPASSED, VERIFY_FINDING):
-            FlagFile(folder / name).reserve()  # A node that could not remember a fault of its copy must not start.
-        if holds_copy and (FlagFile(folder / covers.BYPASSED).is_set or not all(map(covers.is_covered, config.paths))):
-            # Compare everything, because this may have happened: 1. The server boots, and covers the directory. 2. The
-            # directory's disk is mounted late (`nofail` in fstab), over the cover, and a database starts there.
-            # 3. The agent covers the directory again. No log names what the database has written.
+        """A descriptor of the folder in which the receiving process may write besides the replica."""
+        for name in (UNTRUSTED, MUST_COMPARE_ALL, guard_mounts.BYPASSED, VERIFY_FINDING):
+            FlagFile(folder / name).reserve()  # A node that could not remember a fault of its replica must not start.
+        if holds_replica and (
+            FlagFile(folder / guard_mounts.BYPASSED).is_set or not all(map(guard_mounts.is_guarded, config.paths))
+        ):
+            # Compare everything, because this may have happened: 1. The server boots, and guards the directory. 2. The
+            # directory's disk is mounted late (`nofail` in fstab), over the guard mount, and a database starts there.
+            # 3. The agent guards the directory again. No log names what the database has written.
             FlagFile(folder / MUST_COMPARE_ALL).set()
-            covers.note_unmounted_covers(config, folder)
-        if not holds_copy:
+            guard_mounts.note_unmounted_guard_mounts(config, folder)
+        if not holds_replica:
             directories.refuse_subvolumes(config)
-        with covers.close_copies_on_failure(folder):
+        with guard_mounts.close_replicas_on_failure(folder):
             self.root = directories.open_root(config, folder)
             """A descriptor of the backing directory, or of the common root of several backing directories."""
             with directories.opened(config, self.root) as found:
-                if not holds_copy:
+                if not holds_replica:
                     directory_identity.refuse_if_replaced_since_create(config, found)
-                directory_identity.check(folder, found, holds_copy=holds_copy)
+                directory_identity.check(folder, found, holds_replica=holds_replica)
         remember(folder, config)
         directories.set_watched(folder, is_watched=True)
 

@@ -22,9 +22,9 @@ from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.journal_file import clear, load
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
-from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.guard_mounts import BYPASSED
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.resync.frames import MAX_META, Meta
 from farmd.mirror.resync.log_resync import differences_by_path
 from farmd.trees.beneath import file_systems, sync_each
@@ -39,7 +39,7 @@ class NodeJournal:
         """A journal that was made with other `excluded` patterns counts as damaged.
 
         Such a journal lacks the changes to files that were excluded then and are replicated now.
-        `root` is a descriptor of the copy, which `sync` needs; -1: none.
+        `root` is a descriptor of the replica, which `sync` needs; -1: none.
         """
         patterns = "\n".join(excluded).encode(errors="surrogateescape")
         self.path = folder / FILE
@@ -57,14 +57,15 @@ class NodeJournal:
         self._syncing = threading.Lock()
         """One thread syncs at a time. Linux reports a failure only once, so the next thread must see UNTRUSTED set."""
         self._has_failed = False
-        """True from `distrust` until `clear`. It keeps the copy untrusted even if UNTRUSTED could not be written."""
+        """True from `distrust` until `clear`. It keeps the replica untrusted even if UNTRUSTED could not be written."""
         self._has_failed_anew = False
         """The disk has failed a read or a write since the last call of `watch_disk` or `clear`."""
         if root >= 0:
             self.watch_disk(root)
 
     def watch_disk(self, root: int) -> None:
-        """From now on `sync` notices each failed write of the copy's disk, even if another program learned of it first.
+        """From now on `sync` notices each failed write of the replica's disk, even if another program learned of it
+        first.
 
         Call this again before a pass that reads the whole copy from the disk: that pass repairs what failed before.
         """
@@ -92,7 +93,8 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Both copies are equal: begin an empty journal, and clear the flags MUST_COMPARE_ALL, BYPASSED, UNTRUSTED."""
+        """Both replicas are equal: begin an empty journal, and clear the flags MUST_COMPARE_ALL, BYPASSED,
+        UNTRUSTED."""
         clear(self.path, self.owner)
         self.has_unsynced_data = False
         self.clear_must_compare_all()
@@ -101,7 +103,7 @@ class NodeJournal:
         self._untrusted.clear()
 
     def sync(self, *, ends_resync: bool = False) -> None:
-        """Sync the copy to its disk. Raises OSError if that fails; the copy is untrusted from then on.
+        """Sync the replica to its disk. Raises OSError if that fails; the replica is untrusted from then on.
 
         With `ends_resync` it also raises for an earlier failure that the resync has not fixed. Otherwise:
         1. A slow sync begins. 2. A resync begins, and trusts the page cache. 3. The sync fails. 4. The resync ends,
@@ -117,7 +119,7 @@ class NodeJournal:
                 raise
 
     def distrust(self) -> None:
-        """Flag the copy as untrusted: its disk failed a read or write.
+        """Flag the replica as untrusted: its disk failed a read or write.
 
         Also delete the checksum engine's *memos*, which would let the next comparison skip files that seem unchanged.
         """
@@ -154,7 +156,7 @@ class NodeJournal:
         self._bypassed.clear()
 
     def mark_everything(self) -> None:
-        """Begin a journal that says "everything": the next resync must compare all of both copies."""
+        """Begin a journal that says "everything": the next resync must compare all of both replicas."""
         clear(self.path, self.owner, Bitmap(everything=True))
         self.has_unsynced_data = False
         self.clear_must_compare_all()
@@ -170,9 +172,9 @@ class NodeJournal:
     def mark_unsynced_data(self) -> None:
         """Before a promotion: let the journal say "everything", because this node has not synced what it received.
 
-        A power loss could take that data, and no log names it. The caller begins to sync the copy at once, which takes
-        seconds. After the sync the journal names only single extents again. Listing the exact extents instead would
-        cost the secondary a note for every write.
+        A power loss could take that data, and no log names it. The caller begins to sync the replica at once, which
+        takes seconds. After the sync the journal names only single extents again. Listing the exact extents instead
+        would cost the secondary a note for every write.
         """
         try:
             bitmap = load(self.path, self.owner)
@@ -189,7 +191,7 @@ class NodeJournal:
         return self._compare_all.is_set
 
     def paths_that_differ(self, root: int) -> Meta:
-        """The paths at which this copy may differ. This may have to search the whole copy."""
+        """The paths at which this replica may differ. This may have to search the whole replica."""
         bitmap = self._bitmap()
         if bitmap is None or hides_unreadable(root, bitmap.marks, bitmap.last_seen):
             bitmap = Bitmap(everything=True)

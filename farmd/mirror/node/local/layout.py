@@ -21,10 +21,10 @@ from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, MirrorConfig, clash, load, parse
 from farmd.config.toml_text import read_text
 from farmd.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
-from farmd.mirror.datapath import covers, directories, directory_identity
-from farmd.mirror.datapath.copy_state import SNAPSHOT, beside, read_record
+from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
+from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, read_record
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
 from farmd.mirror.node.local.snapshot import FILES
@@ -57,26 +57,26 @@ def _without(config: MirrorConfig, other: MirrorConfig) -> MirrorConfig:
 
 
 def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
-    """Cover and open the new layout as an agent would. Raises FarmError or OSError; then nothing more is covered."""
+    """Guard and open the new layout as an agent would. Raises FarmError or OSError; then nothing more is guarded."""
     added = _without(new, old)
     kept = _without(new, added)
     if (refused := clash(new, folder.parent)) is not None:
         raise refused
     directories.refuse_subvolumes(added)
-    covers.note_unmounted_covers(kept, folder)
-    bypass = FlagFile(folder / covers.BYPASSED)
+    guard_mounts.note_unmounted_guard_mounts(kept, folder)
+    bypass = FlagFile(folder / guard_mounts.BYPASSED)
     was_bypassed = bypass.is_set
     try:
         os.close(directories.open_root(new, folder))
         for each in kept.directories if (folder / directory_identity.FILE).exists() else ():
-            if not directory_identity.is_remembered(folder, covers.backing(folder, each)):
+            if not directory_identity.is_remembered(folder, guard_mounts.backing(folder, each)):
                 raise DIRECTORY_IS_ANOTHER.error(path=each.path)
     except (FarmError, OSError):
-        covers.uncover(added, folder)
+        guard_mounts.unguard(added, folder)
         if not was_bypassed:  # A program in a directory that is not mirrored yet has bypassed nothing.
             bypass.clear()
         raise
-    covers.close_copies(folder)
+    guard_mounts.close_replicas(folder)
 
 
 def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
@@ -84,7 +84,7 @@ def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
     OwnFiles(old, folder, read_record(folder / "record"))  # Release 80bd2e1d has not noted what was mirrored.
     dropped = _without(old, new)
-    covers.uncover(dropped, folder)
+    guard_mounts.unguard(dropped, folder)
     for each in dropped.directories:
         with suppress(OSError):
             remove_private(beside(each, SNAPSHOT), FILES)

@@ -150,7 +150,7 @@ class Mounting:
         Do nothing even if the attached stream has been lost since.
         Otherwise: 1. a resync attaches its stream, which is lost at once;
         2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and
-        notifies the peer that its copy is in sync (the message `Done`); 4. the peer may be promoted without those
+        notifies the peer that its replica is in sync (the message `Done`); 4. the peer may be promoted without those
         changes.
         """
         with self._attaching:

@@ -2,7 +2,7 @@
 """Sets a node's *own files* aside before a resync replaces them. The mirror did not write them, so no peer has them.
 
 All files of a directory are its own until this node has mirrored that directory: in a new mirror, after a
-reinstallation, or when the directory was added. So are the files that programs wrote while a cover was missing.
+reinstallation, or when the directory was added. So are the files that programs wrote while a guard mount was missing.
 
 They are copied, not moved: what is equal on both nodes then need not be sent. For `/srv/data` they end in
 `/srv/.data.farmd-set-aside-TIME/farmd-files`, which only root can enter, and which farmd never deletes.
@@ -30,10 +30,10 @@ from farmd.base.waiting import in_loose_thread
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.findings.catalogue.resync import OWN_FILES_IN_THE_WAY
 from farmd.findings.finding import Finding
-from farmd.mirror.datapath.copy_state import beside
-from farmd.mirror.datapath.covers import backing
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.kernel_mounts import without_links
+from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.node.local.snapshot import mkdir_and_test_sharing, walk
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.trees.attributes import give_owner_and_mode
@@ -43,7 +43,7 @@ from farmd.trees.native import excludes
 _SET_ASIDE, _UNFINISHED, _FILES = "set-aside", "setting-aside", "farmd-files"
 _ALL = 0
 _NOTICED_WITHIN_NS = 10 * 10**9
-"""A running agent may write its record for this long before it notices that a cover is missing."""
+"""A running agent may write its record for this long before it notices that a guard mount is missing."""
 _NAMES_AT_ONCE = 200
 
 
@@ -138,10 +138,10 @@ def _key(directory: Directory) -> str:
     return hashlib.blake2b(os.fsencode(directory.path), digest_size=8).hexdigest()
 
 
-def _copy_aside(directory: Directory, copy: Path, since_ns: int) -> Path | None:
-    """Copy the own files in `copy`, durably. Returns where they are; None if there are none. Raises OSError."""
+def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | None:
+    """Copy the own files in `replica`, durably. Returns where they are; None if there are none. Raises OSError."""
     unfinished = beside(directory, _UNFINISHED)
-    with without_links(copy) as source:
+    with without_links(replica) as source:
         files = {path: about for path, about in walk(source) if not stat.S_ISDIR(about.st_mode)}
         own = [path for path, about in files.items() if _is_own(directory, path, about, since_ns)]
         if not own:
@@ -154,7 +154,7 @@ def _copy_aside(directory: Directory, copy: Path, since_ns: int) -> Path | None:
             with private_folder(unfinished) as private:
                 if not mkdir_and_test_sharing(private / _FILES) or private.stat().st_dev != source.stat().st_dev:
                     _check_room(private, unfinished.parent, needed_bytes)
-                _copy(source, names, private / _FILES)
+                _replica(source, names, private / _FILES)
         except OSError:
             remove_private(unfinished, _FILES)
             raise
@@ -178,7 +178,7 @@ def _check_room(place: Path, shown: Path, needed_bytes: int) -> None:
         raise OSError(f"their {in_bytes(needed_bytes)} are over half of the {in_bytes(free_bytes)} free in {shown}")
 
 
-def _copy(source: Path, names: list[str], target: Path) -> None:
+def _replica(source: Path, names: list[str], target: Path) -> None:
     # The agent may end meanwhile. Its successor must not find cp at work.
     command = ["setpriv", "--pdeathsig", "KILL", "cp", "--archive", "--reflink=auto", "--parents", "-t", str(target)]
     with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY)) as fd:

@@ -176,7 +176,8 @@ class Receiving:
 
 
 def _drop_record_before_resync(path: str) -> None:
-    """The copy is about to change, so the record in `CopySnapshot.before` is outdated. Empty that file, durably."""
+    """The replica is about to change, so the record in `ReplicaSnapshot.before` is outdated. Empty that file,
+    durably."""
     with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
         os.fsync(fd)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A snapshot of a secondary's copy from before a resync. During the resync the copy mixes old and new files.
+"""A snapshot of a secondary's copy from before a resync. During the resync the replica mixes old and new files.
 
 If the primary is lost during the resync, `promote --accept stale` restores the copy from its snapshot. The snapshot
 of `/srv/data` lies beside it, in `/srv/.data.farmd-snapshot`, until the resync ends. When the snapshot is durable,
@@ -37,9 +37,9 @@ from farmd.base.files.links import private_folder, shut_out_others
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.replica import SEE_LOG, SNAPSHOT_GONE, SNAPSHOT_INCOMPLETE, SNAPSHOT_UNREADABLE
-from farmd.mirror.datapath.copy_state import BEFORE, SNAPSHOT, beside, read_record
-from farmd.mirror.datapath.covers import backing
+from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.kernel_mounts import without_links
+from farmd.mirror.datapath.replica_state import BEFORE, SNAPSHOT, beside, read_record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.generation import Generation
 from farmd.trees.beneath import remove_private, remove_tree, sync_file_system
@@ -54,20 +54,20 @@ _CHECK_PAUSE_FACTOR = 20
 """Limits the cost of `poll`: after a check, `poll` starts no other for this many times the check's duration."""
 
 
-class CopySnapshot:
-    """The snapshot of one node's copy. Call the methods only in the agent's event loop."""
+class ReplicaSnapshot:
+    """The snapshot of one node's replica. Call the methods only in the agent's event loop."""
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder, self._config = folder, config
         self._path = folder / SNAPSHOT
         self.before = folder / BEFORE
-        """The file with the record from before a resync. The receiver empties it before it changes the copy."""
+        """The file with the record from before a resync. The receiver empties it before it changes the replica."""
         self._fingerprint_file = folder / "snapshot.sum"
         self._work: asyncio.Task[None] | None = None
         self._awaited: Generation | None = None
         """The generation of the snapshot for which a resync waits. `make` clears it when it lets the resync begin."""
         self._is_given_up = False
-        """The copy was given up, so its snapshot may still be in the making."""
+        """The replica was given up, so its snapshot may still be in the making."""
         self._next_poll_s = 0.0
         self._is_damaged = False
         self.lost = ""
@@ -83,11 +83,11 @@ class CopySnapshot:
 
     @property
     def record_if_unchanged(self) -> MirrorRecord | None:
-        """The record that belongs to the copy itself, if the resync has not changed it yet."""
+        """The record that belongs to the replica itself, if the resync has not changed it yet."""
         return read_record(self.before)
 
     def remove_old_record(self) -> None:
-        """Remove the file `before`: the copy has a new record. Durable on return."""
+        """Remove the file `before`: the replica has a new record. Durable on return."""
         if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)
@@ -98,9 +98,9 @@ class CopySnapshot:
             self._begin(self._remove)
 
     def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None) -> None:
-        """The agent has written `record` over `replaced`. If the copy is consistent again, remove the snapshot.
+        """The agent has written `record` over `replaced`. If the replica is consistent again, remove the snapshot.
 
-        If a consistent copy was given up, make its snapshot now: only `replaced` still describes that copy.
+        If a consistent replica was given up, make its snapshot now: only `replaced` still describes that replica.
         """
         if record.is_blank and replaced is not None and replaced.consistent:
             self._is_given_up = True
@@ -118,14 +118,14 @@ class CopySnapshot:
         self._awaited, self._is_given_up = None, False
 
     async def make(self, record: MirrorRecord | None) -> bool:
-        """Make a snapshot of the copy that `record` describes. None: the copy is not consistent, so make none.
+        """Make a snapshot of the replica that `record` describes. None: the replica is not consistent, so make none.
 
         Returns whether the resync may begin. False: the snapshot is still being made. The result is also True if no
         snapshot can be made, because the resync is more important.
         """
         if record is not None:
             self.remove_old_record()
-            with suppress(OSError):  # as on a full disk; then the copy counts as half-synced from now on
+            with suppress(OSError):  # as on a full disk; then the replica counts as half-synced from now on
                 replace_file(self.before, encode_slot(record, 0))
             if record.generation != self._awaited:
                 self._awaited = record.generation
@@ -205,7 +205,7 @@ class CopySnapshot:
             replace_file(self._path, encode_slot(record, 0))
         except OSError as error:
             self._remove()
-            self.lost = f"no snapshot of this copy could be made ({reason_and_file(error)})"
+            self.lost = f"no snapshot of this replica could be made ({reason_and_file(error)})"
 
     def _check(self, opened: list[Path] | None = None) -> None:
         began = time.monotonic()
@@ -262,7 +262,7 @@ class CopySnapshot:
     def _refuse_if_damaged(self, opened: list[Path] | None = None) -> None:
         self._check(opened)
         if self.record is None:
-            cause = f"this copy cannot be restored: {self.lost or 'its snapshot is gone'}"
+            cause = f"this replica cannot be restored: {self.lost or 'its snapshot is gone'}"
             raise SNAPSHOT_GONE.error(cause=cause)
 
 

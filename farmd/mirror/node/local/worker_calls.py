@@ -134,7 +134,7 @@ class EndResync(MountingCall[None], name="end-resync"):
 
 @dataclass(frozen=True, slots=True)
 class TargetSettings:
-    """What the target of a pass or resync needs. `before`: see `CopySnapshot.before`."""
+    """What the target of a pass or resync needs. `before`: see `ReplicaSnapshot.before`."""
 
     token: int
     excluded: tuple[str, ...]

@@ -7,7 +7,7 @@ a snapshot, or multipath may be switching to another route to it.
 
 A data path cannot end while one of its threads waits for a disk. So a primary that steps down meanwhile kills the
 data path, and does not wait. The disk counts as hanging until that process is gone: its last system calls may still
-change the copy.
+change the replica.
 """
 
 from __future__ import annotations
@@ -73,6 +73,6 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
 
 def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:
     places = list(agent.config.paths)
-    if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the copy, or write the activity log.
+    if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the replica, or write the activity log.
         places.append(agent.folder)
     return f"the disk of {' or '.join(map(str, places))} hangs: an operation has waited for it for over {limit_s:g} s"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs `farmctl mirror diff` and `verify`: one comparison of both copies at a time, while they are in use."""
+"""Runs `farmctl mirror diff` and `verify`: one comparison of both replicas at a time, while they are in use."""
 
 from __future__ import annotations
 
@@ -67,7 +67,8 @@ class Comparisons:
         self._requested: Job | None = None
         """The verify for which `begin` awaits the core's answer."""
         self._repair_is_open = False
-        """A repair of the peer's copy is not complete. After a failed repair this stays True until the next verify."""
+        """A repair of the peer's replica is not complete. After a failed repair this stays True until the next
+        verify."""
 
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
         """Start a comparison. A verify begins when the core has allowed it.
@@ -143,7 +144,7 @@ class Comparisons:
         return result
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:
-        """Compare while both copies are in use. Returns counters and the names that really differ.
+        """Compare while both replicas are in use. Returns counters and the names that really differ.
 
         A file that is being written differs for a moment. So names that differ are compared again while changes are
         frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
@@ -216,7 +217,7 @@ class Comparisons:
                 if not repair:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
-                self._post(on.CopiesDisputed(False))  # A person chose this copy: a resync may finish the repair.
+                self._post(on.ReplicasDisputed(False))  # A person chose this replica: a resync may finish the repair.
                 await primary.note_repair(begins=True)
                 again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
                 if found:

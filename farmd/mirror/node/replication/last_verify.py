@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps what a verify has found until the copies are known to be equal again. The status of both nodes shows it."""
+"""Keeps what a verify has found until the replicas are known to be equal again. The status of both nodes shows it."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.phrases import counted
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.mirror.connection.peer import MirrorPeer
-from farmd.mirror.datapath.copy_state import VERIFY_FINDING
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import VERIFY_FINDING
 from farmd.mirror.node.peer_messages import VerifyFinding
 from farmd.model.generation import History
 
@@ -28,7 +28,7 @@ class LastVerify:
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
         self.on_finding: Callable[[bool], None] = lambda _: None
-        """Called whenever a finding is saved: with True if the copies differ, else with False."""
+        """Called whenever a finding is saved: with True if the replicas differ, else with False."""
         self.differences = self._not_compared = 0
         self._unreadable_on = 0
         """The node whose disk could not read some files while it was primary; 0: none."""
@@ -43,14 +43,14 @@ class LastVerify:
     def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
         """Save what a verify has found, even if it is unfinished, and notify the peer.
 
-        A call without arguments says that the copies are equal.
+        A call without arguments says that the replicas are equal.
         """
         self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
         self._unreadable_on = self._config.node if has_disk_errors else 0
         self._peer.say(self._message())
         try:
             self._save()
-        except OSError as error:  # Go on: the secondary, whose copy is in doubt, saves the finding, too.
+        except OSError as error:  # Go on: the secondary, whose replica is in doubt, saves the finding, too.
             _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
 
     def remind_peer(self) -> None:
@@ -61,7 +61,7 @@ class LastVerify:
     def _take(self, message: VerifyFinding) -> None:
         """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
 
-        The primary then goes on alone, so this copy does not count as in sync.
+        The primary then goes on alone, so this replica does not count as in sync.
         """
         self._read(message)
         try:
@@ -83,16 +83,17 @@ class LastVerify:
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False
 
-    def doubts_this_copy(self, history: History) -> bool:
-        """Whether the copies differ, the peer was primary last, and the verify could read all of the peer's copy."""
-        return self._favours_copy_of(self._config.other, history)
+    def doubts_this_replica(self, history: History) -> bool:
+        """Whether the replicas differ, the peer was primary last, and the verify could read all of the peer's
+        replica."""
+        return self._favours_replica_of(self._config.other, history)
 
-    def doubts_peers_copy(self, history: History) -> bool:
-        """As `doubts_this_copy`, for the peer's copy."""
-        return self._favours_copy_of(self._config.node, history)
+    def doubts_peers_replica(self, history: History) -> bool:
+        """As `doubts_this_replica`, for the peer's replica."""
+        return self._favours_replica_of(self._config.node, history)
 
-    def _favours_copy_of(self, node: int, history: History) -> bool:
-        """The copies differ, `node` began the newest generation, and its disk could read everything."""
+    def _favours_replica_of(self, node: int, history: History) -> bool:
+        """The replicas differ, `node` began the newest generation, and its disk could read everything."""
         return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def in_words(self, *, in_sync: bool) -> str:
@@ -108,12 +109,12 @@ class LastVerify:
             found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
-            "farmd cannot know which copy is right: save both versions of these files outside the mirror. "
+            "farmd cannot know which replica is right: save both versions of these files outside the mirror. "
             "`verify --repair` and `resync` overwrite the secondary's versions"
         )
         if self.differences:
             step += (
-                ". Until the copies are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
+                ". Until the replicas are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
             )
             step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:

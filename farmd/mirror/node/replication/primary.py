@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What a node does as primary: mounts the directory, and sets whether a write may return without the peer.
 
-In every role, `PrimarySide` also watches the directories' covers and paths (`watch`).
+In every role, `PrimarySide` also watches the directories' guard mounts and paths (`watch`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from farmd.findings.catalogue.agent import NOT_MOUNTED, UNMOUNTED
 from farmd.findings.catalogue.replica import DATA_PATH_WORK_FAILED
 from farmd.findings.catalogue.resync import LOG_RESYNC_GIVEN_UP
 from farmd.mirror.connection.peer import MirrorPeer
-from farmd.mirror.datapath import covers, directories
+from farmd.mirror.datapath import directories, guard_mounts
 from farmd.mirror.datapath.filesystem import MountSettings, MountState
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import bind, is_ours
@@ -35,12 +35,12 @@ from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.events import (
     CheckpointEnded,
-    CopyTouched,
     DiskFailed,
     DisksSynced,
     LocalFailure,
     MirrorInput,
     PeerSlow,
+    ReplicaTouched,
     ServingEnded,
 )
 from farmd.mirror.resync.log_resync import LogResyncResult
@@ -74,12 +74,12 @@ class PrimarySide:
         self._take_child, self._post, self._peer = take_child, post, peer
         self._child: ChildProcess | None = None
         self._mounted = self._unmounting = False
-        self._uncovered: set[str] = set()
-        """Directories that were found uncovered. They stay in this set until the activity log says "everything"."""
+        self._unguarded: set[str] = set()
+        """Directories that were found unguarded. They stay in this set until the activity log says "everything"."""
         self._must_check_backing = False
-        """A directory was uncovered, and programs may still work in the backing directory."""
+        """A directory was unguarded, and programs may still work in the backing directory."""
         self._is_moved = False
-        """The path of a directory does not lead to this node's copy."""
+        """The path of a directory does not lead to this node's replica."""
         self._gate = AckGate.CLOSED
         self._stall_s = config.stall_s
         self._checkpoint_end: asyncio.Future[None] | None = None
@@ -106,7 +106,8 @@ class PrimarySide:
 
     @property
     def has_unreaped_data_path(self) -> bool:
-        """Whether a killed data path still waits for a disk. It may then change the copy and the journal once more."""
+        """Whether a killed data path still waits for a disk. It may then change the replica and the journal once
+        more."""
         return self._abandoned is not None and not self._abandoned.is_reaped
 
     async def mount(self) -> None:
@@ -205,39 +206,41 @@ class PrimarySide:
         self._post(ServingEnded())
 
     async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
-        """Every second, check the covers and a primary's directory, and mount again what was unmounted."""
+        """Every second, check the guard mounts and a primary's directory, and mount again what was unmounted."""
         while True:
             await asyncio.sleep(_POLL_S)
             try:
                 with contextlib.suppress(Refused):  # the status shows the reason (`peer.barred`)
-                    await self.keep_covered()
+                    await self.keep_guarded()
                 for path in await self._mount_again():
                     text = f"{path} was unmounted by somebody while this node is primary; it is mounted again"
                     publish(PublishEvent(MirrorEventType.MOUNTED_AGAIN, text, {"path": path}))
             except (FarmError, OSError) as error:
                 self._post(LocalFailure(reason_and_file(error)))
 
-    async def keep_covered(self) -> None:
-        """Cover again what somebody uncovered. Raises Refused if a directory has moved, or is used below its cover.
+    async def keep_guarded(self) -> None:
+        """Guard again what somebody exposed. Raises Refused if a directory has moved, or is used below its guard mount.
 
-        After a cover was missing, this node accepts no connection until nothing uses the backing directory. Otherwise:
-        1. a resync compares everything and ends; 2. a program goes on writing there, while both copies count as equal.
+        After a guard mount was missing, this node accepts no connection until nothing uses the backing directory.
+        Otherwise:
+        1. a resync compares everything and ends; 2. a program goes on writing there, while both replicas count as
+           equal.
         """
         await self.refuse_if_moved()
-        self._uncovered.update(map(str, covers.cover_again(self._config, self._folder)))
-        if self._uncovered:
+        self._unguarded.update(map(str, guard_mounts.guard_again(self._config, self._folder)))
+        if self._unguarded:
             self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
-            self._peer.barred = "its directory was uncovered, and programs may still write to its copy"
-            await asyncio.to_thread(covers.note_bypass, self._folder, min(self._uncovered))
-            await self.mark_everything()  # If this raises, `_uncovered` stays, and the next call tries again.
-            for path in sorted(self._uncovered):
-                self._post(CopyTouched(path))
-            self._uncovered.clear()
+            self._peer.barred = "its directory was unguarded, and programs may still write to its replica"
+            await asyncio.to_thread(guard_mounts.note_bypass, self._folder, min(self._unguarded))
+            await self.mark_everything()  # If this raises, `_unguarded` stays, and the next call tries again.
+            for path in sorted(self._unguarded):
+                self._post(ReplicaTouched(path))
+            self._unguarded.clear()
             self._must_check_backing = True
         if not self._must_check_backing:
             return
         try:
-            await asyncio.to_thread(covers.refuse_if_inside, self._config, self._folder)
+            await asyncio.to_thread(guard_mounts.refuse_if_inside, self._config, self._folder)
         except Refused as error:
             self._peer.barred = str(error)
             raise
@@ -246,7 +249,7 @@ class PrimarySide:
     async def refuse_if_moved(self) -> None:
         """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection."""
         try:
-            covers.refuse_if_moved(self._config, self._folder)
+            guard_mounts.refuse_if_moved(self._config, self._folder)
         except Refused as error:
             self._is_moved, self._peer.barred = True, str(error)
             # Omit error.next_step: the status keeps this text after the path is fixed, when that advice is wrong.
@@ -275,7 +278,7 @@ class PrimarySide:
         return [each.path for each in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both copies and post CheckpointEnded, or drop the peer if the sync fails."""
+        """Sync both replicas and post CheckpointEnded, or drop the peer if the sync fails."""
         if self._child is None:
             return
         try:
@@ -325,7 +328,7 @@ class PrimarySide:
         await self._do_if_mounted(calls.ChangeLog(received_is_synced=True))
 
     async def mark_everything(self) -> None:
-        """Let the activity log say "everything": the next resync must compare all of both copies."""
+        """Let the activity log say "everything": the next resync must compare all of both replicas."""
         if self._mounted:
             # The flag MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
@@ -338,11 +341,11 @@ class PrimarySide:
             self._journal.mark_everything()
 
     async def note_repair(self, *, begins: bool) -> None:
-        """Note that a repair of the peer's copy begins or is complete; durable on return."""
+        """Note that a repair of the peer's replica begins or is complete; durable on return."""
         await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
     async def must_compare_everything(self) -> bool:
-        """Whether the activity log says only "everything", so that both copies must be compared."""
+        """Whether the activity log says only "everything", so that both replicas must be compared."""
         return await calls.ChangeLog().send(self._data_path().do)
 
     async def resync_from_log(

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The primary's side of a resync: makes the peer's copy equal, then attaches the stream of changes.
+"""The primary's side of a resync: makes the peer's replica equal, then attaches the stream of changes.
 
 If the activity logs of both nodes say what differs, the data path sends only that (`farmd.mirror.resync.log_resync`).
-Otherwise the checksum engine compares both copies in several passes. Applications write meanwhile, but each pass
-usually finds less than the one before. During the last pass changes are frozen. Then both copies are equal, and the
+Otherwise the checksum engine compares both replicas in several passes. Applications write meanwhile, but each pass
+usually finds less than the one before. During the last pass changes are frozen. Then both replicas are equal, and the
 stream is attached: every later change goes to both nodes.
 """
 
@@ -169,7 +169,8 @@ class Resync:
             path.unlink()
 
     async def run(self, primary: PrimarySide, epoch: int) -> None:
-        """Make the peer's copy equal, by the activity log or else by comparing everything. Then attach the stream."""
+        """Make the peer's replica equal, by the activity log or else by comparing everything. Then attach the
+        stream."""
         try:
             await self._make_equal(primary, epoch)
         except FarmError as error:
@@ -271,7 +272,7 @@ class Resync:
                 cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
                 if one.error == errno.E2BIG:
                     step = "It has too many extended attributes: copy it to another name without them, and remove it"
-            step += ". The resync is tried again. What you remove on the primary is removed from both copies"
+            step += ". The resync is tried again. What you remove on the primary is removed from both replicas"
             raise RESYNC_INCOMPLETE.error(cause=cause, remedy=step)
         await self.attach_stream(primary, epoch)
 

@@ -30,7 +30,7 @@ from farmd.mirror.node.local.child import ChildProcess
 from farmd.mirror.node.local.disk import NO_ROOM, names_errno
 from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.journal import NodeJournal, as_memory_file
-from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.trees.checksum import PassMode, PassProgress, Reads
 
 _log = logging.getLogger(__name__)
@@ -56,7 +56,7 @@ class SecondarySide:
         take_child: Callable[[], Awaitable[ChildProcess]],
         peer: MirrorPeer,
         journal: NodeJournal,
-        snapshot: CopySnapshot,
+        snapshot: ReplicaSnapshot,
     ) -> None:
         self._journal, self._snapshot = journal, snapshot
         self._config, self._keys = config, files.keys
@@ -73,29 +73,29 @@ class SecondarySide:
         """The child with the old stream, once the primary has announced a new one. That stream's end is no failure."""
         self._child_lock = asyncio.Lock()
         self._writers_begun = 0
-        """Counts the streams, resyncs and passes that have begun to change the copy."""
+        """Counts the streams, resyncs and passes that have begun to change the replica."""
         self._outcomes: dict[int, asyncio.Future[calls.PassEnded]] = {}
         """The future result of each running pass or resync, by token."""
         self._names: dict[int, list[list[bytes]]] = {}
         self.progress: PassProgress | None = None
         """Counters of the running pass, if there is one."""
         self.received = False
-        """A stream or a resync from the log has begun, so the copy may have changes that a power loss could take.
+        """A stream or a resync from the log has begun, so the replica may have changes that a power loss could take.
 
-        The agent clears this only when it has synced the copy after a promotion.
+        The agent clears this only when it has synced the replica after a promotion.
         """
         self._tasks = Tasks()
         self._syncing: asyncio.Task[None] | None = None
         """The sync that `begin_stopping` begins. It is not in `_tasks`, because `stop` must not wait for it."""
         self.receiving = False
-        """The core allows the primary to change this copy, and no snapshot is still being made."""
+        """The core allows the primary to change this replica, and no snapshot is still being made."""
         self.why_not_receiving = ""
         """Why `receiving` is False although the core allows it, for the primary's status."""
         self.on_failed_disk: Callable[[], None] = lambda: None
         """Called if the sync that `begin_stopping` has begun fails."""
         self.own_error = ""  # The error with which the last resync failed here, for the status.
         self._is_read_from_disk = False
-        """A pass of this resync has read all of the copy past the page cache."""
+        """A pass of this resync has read all of the replica past the page cache."""
         peer.handlers[messages.ANNOUNCE] = self._expect
         peer.handlers |= messages.PassPaths.handled_by(self._take_names) | messages.PassPace.handled_by(self._pace)
         peer.on_socket = self._on_socket
@@ -143,7 +143,7 @@ class SecondarySide:
         await self._tasks.wait()
 
     async def pause(self, ms: int) -> None:
-        """Let the primary's changes wait for `ms` milliseconds, so that this copy stays as it is; 0: go on at once.
+        """Let the primary's changes wait for `ms` milliseconds, so that this replica stays as it is; 0: go on at once.
 
         Raises Refused without a stream, or during a pass or resync.
         """
@@ -175,7 +175,7 @@ class SecondarySide:
     async def _sync(self) -> None:
         try:
             await asyncio.to_thread(self._journal.sync)
-        except OSError:  # Linux reports a failed write only once, so `sync` has flagged the copy as untrusted.
+        except OSError:  # Linux reports a failed write only once, so `sync` has flagged the replica as untrusted.
             self.on_failed_disk()
 
     def _start_if_matched(self, token: int) -> None:
@@ -215,7 +215,7 @@ class SecondarySide:
     async def _receiver(self, *, changes: bool) -> ChildProcess:
         """Return the confined child; start one if there is none. It lives until its stream is replaced or stopped.
 
-        `changes`: the child will change the copy. Raises FarmError.
+        `changes`: the child will change the replica. Raises FarmError.
         """
         self._writers_begun += changes
         async with self._child_lock:
@@ -275,8 +275,8 @@ class SecondarySide:
 
         async def begin() -> None:
             await self._end_replaced()
-            # Search the copy before waiting for the child, which may still be starting. If the search began only after
-            # that wait, the primary's TLS handshake could time out.
+            # Search the replica before waiting for the child, which may still be starting. If the search began only
+            # after that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
                 child = await self._receiver(changes=True)
                 command = calls.ReceiveResync(self._root, self._target(message.token))
@@ -292,7 +292,8 @@ class SecondarySide:
         return {"everything": True}
 
     def _distrust_if_failed(self, answer: calls.PassEnded) -> None:
-        """Flag the copy if a resync has met a bad block or a lost write. The next resync reads it all from the disk."""
+        """Flag the replica if a resync has met a bad block or a lost write. The next resync reads it all from the
+        disk."""
         self.own_error = _own_error(answer)
         if names_errno(self.own_error, errno.EIO):
             with suppress(OSError):  # the flag file may be on the failed disk

@@ -92,7 +92,7 @@ def test_an_unfit_node_that_is_left_out_claims_no_connections() -> None:
     play.serving()
     play.node._state.unfit = True
     play.receive(N0, Propose(view(2, ALL - {N2}, view(1)), False, ()))
-    assert [planes.claims for planes in play.node._state.planes] == [0]
+    assert [bitmaps.claims for bitmaps in play.node._state.bitmaps] == [0]
 
 
 def test_other_farms_have_routes_for_a_delivery_that_comes() -> None:
@@ -200,13 +200,13 @@ def ask() -> Iterator[socket.socket]:
 
 
 def test_nodes_learn_where_the_others_are(ask: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
-    planes, routes, sent = Filter(), Routes(), list[tuple[ClusterMessage, NodeId | None]]()
+    bitmaps, routes, sent = Filter(), Routes(), list[tuple[ClusterMessage, NodeId | None]]()
     monkeypatch.setattr(directed, "mac_of", lambda name, _: {"eth0": MAC1, "eth1": MAC2}[name])
 
     def send(message: ClusterMessage, to: NodeId | None) -> None:
         sent.append((message, to))
 
-    one = Directed(farms.config(), planes, routes, ("eth0", "eth1"), ask, send)
+    one = Directed(farms.config(), bitmaps, routes, ("eth0", "eth1"), ask, send)
     one.forget_routes()
     assert routes.groups == dict.fromkeys((0, 1), (NO_OWNERS, NO_OWNERS))
     one.learn(N1, Macs((MAC2, MAC1, MAC1)))

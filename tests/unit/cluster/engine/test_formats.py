@@ -32,9 +32,9 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Drain, RequestId
 from farmd.findings.catalogue.engine import NO_REAL_TIME
 from farmd.findings.catalogue.network import ENGINE_WARNING
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import MAX_NODES, BootId, MemberState, NodeId
-from farmd.model.planes import Planes
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet
 
@@ -90,7 +90,7 @@ WRITTEN = (
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Unavailability.NOT_WELL,))
 REPORT = EngineReport(
     *(9, 10, BootId(11), "a", "serving", True, replace(VIEW, voter_set=NO_VOTER_SET, lease_ns=0), True, 12, 13),
-    *((Planes(own=5),), (PEER,), (ENGINE_WARNING(cause="slow", remedy=""),), {"forged": 1}, {0: 14}),
+    *((Bitmaps(own=5),), (PEER,), (ENGINE_WARNING(cause="slow", remedy=""),), {"forged": 1}, {0: 14}),
 )
 REPORTED = """
 {"at_ns": 9, "pid": 10, "boot": 11, "fingerprint": "a", "phase": "serving", "exclusive": true, "view": {"ballot": [7,

@@ -79,7 +79,7 @@ def test_a_ring_shows_no_secret() -> None:
         ([HASH, "colour: red"], 2, "unknown"),
     ],
 )
-def test_mistakes_are_named_with_their_line(lines: list[str], line: int, cause: str) -> None:
+def test_errors_are_named_with_their_line(lines: list[str], line: int, cause: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse(*lines)
     problem = caught.value.problems[0]

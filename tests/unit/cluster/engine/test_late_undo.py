@@ -138,16 +138,16 @@ def test_a_server_that_cannot_write_the_undo_says_why(
 
 
 @pytest.mark.parametrize(
-    ("hindered", "step"),
+    ("unavailable", "step"),
     [
         ((), "See `farmctl status` on node3: make room"),
         ((Unavailability.UNATTENDED,), "`systemctl start farmd` on node3"),
     ],
 )
-def test_the_other_nodes_say_where_the_undo_is_stuck_and_what_helps(hindered: Any, step: str) -> None:
+def test_the_other_nodes_say_where_the_undo_is_stuck_and_what_helps(unavailable: Any, step: str) -> None:
     report = farms.report(VIEW)
     *others, third = report.peers
-    peers = (*(replace(peer, config_ids=UNDONE) for peer in others), replace(third, hindered=hindered))
+    peers = (*(replace(peer, config_ids=UNDONE) for peer in others), replace(third, unavailable=unavailable))
     status = farm_status(farms.config(), replace(report, peers=peers), report.at_ns, LocalFacts((), is_undo_stuck=True))
     problem = status["problems"][0]
     assert "the undo of the unconfirmed change is stuck on node3," in problem["text"]

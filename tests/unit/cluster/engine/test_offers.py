@@ -70,7 +70,7 @@ def test_an_engine_that_starts_during_a_trial_begins_with_the_old_port(tmp_path:
 
 def two_with(store: str, folder: Path, ring: KeyRing) -> KeyedConfig:
     three = farms.config(folder)
-    two = replace(three, members=three.members[:2], voters=frozenset(farms.NODES[:2]), third_vote=store)
+    two = replace(three, members=three.members[:2], voters=frozenset(farms.NODES[:2]), tiebreaker=store)
     return KeyedConfig(two, ring)
 
 

@@ -25,26 +25,26 @@ from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.values.commands import Event
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.filter.planes import KernelPlanes
+from farmd.filter.bitmaps import KernelBitmaps
+from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.planes import CLOSED, Planes
 from farmd.model.view import Ballot, VoterSet
 from tests.unit import farms
 
 pytestmark = pytest.mark.timeout(60)
 
 
-class Filter(KernelPlanes):
+class Filter(KernelBitmaps):
     """The maps as a filter would read them, and whether the lease was ever closed since `watch()`."""
 
     def __init__(self) -> None:
-        self.planes: dict[int, Planes] = {}
+        self.bitmaps: dict[int, Bitmaps] = {}
         self.deadline_ns = 0
         self.closings = 0
 
-    def write(self, group: int, planes: Planes) -> None:
-        self.planes[group] = planes
+    def write(self, group: int, bitmaps: Bitmaps) -> None:
+        self.bitmaps[group] = bitmaps
 
     def send_on(self) -> None:
         raise AssertionError("no farm.toml here is of delivery directed")
@@ -54,7 +54,7 @@ class Filter(KernelPlanes):
         self.deadline_ns = deadline_boot_ns
 
     def accepts_everything(self) -> bool:
-        return self.deadline_ns > 0 and all(self.planes[group].own == ALL_BUCKETS for group in (0, 1))
+        return self.deadline_ns > 0 and all(self.bitmaps[group].own == ALL_BUCKETS for group in (0, 1))
 
 
 def alone(folder: Path) -> FarmConfig:
@@ -122,7 +122,7 @@ def test_a_node_that_slept_for_less_than_a_lease_serves_on(
 
     asyncio.run(scene())
     assert filter_.deadline_ns == 0
-    assert set(filter_.planes.values()) == {CLOSED}
+    assert set(filter_.bitmaps.values()) == {CLOSED}
 
 
 async def test_a_pause_that_the_clock_has_missed_ends_the_lease(

@@ -34,12 +34,12 @@ async def report(link: Line, *, serves: bool = False) -> EngineReport:
     async with asyncio.timeout(60):
         while True:
             found = from_json(EngineReport, (await link.ask("report"))["report"])
-            if not serves or (found.deadline_ns > found.at_ns and all(planes.own for planes in found.planes)):
+            if not serves or (found.deadline_ns > found.at_ns and all(bitmaps.own for bitmaps in found.bitmaps)):
                 return found
             await asyncio.sleep(0.05)
 
 
-def test_the_heir_goes_on_with_view_planes_and_lease(tmp_path: Path) -> None:
+def test_the_successor_goes_on_with_view_bitmaps_and_lease(tmp_path: Path) -> None:
     async def scene() -> None:
         link = await line_to(tmp_path / "engine.sock")
         listener = asyncio.create_task(link.listen(lambda _: None))
@@ -47,20 +47,20 @@ def test_the_heir_goes_on_with_view_planes_and_lease(tmp_path: Path) -> None:
         with pytest.raises(DaemonUnreachable):
             await link.ask("hand-over", within_s=60, path="")
         await listener
-        heir = await line_to(tmp_path / "engine.sock", link.pid)
-        listener = asyncio.create_task(heir.listen(lambda _: None))
-        after = await report(heir)
+        successor = await line_to(tmp_path / "engine.sock", link.pid)
+        listener = asyncio.create_task(successor.listen(lambda _: None))
+        after = await report(successor)
         print(f"silent for {(after.at_ns - before.at_ns) / 1e6:.0f} ms, loading included")
-        assert (after.view, after.planes, after.started) == (before.view, before.planes, True)
+        assert (after.view, after.bitmaps, after.started) == (before.view, before.bitmaps, True)
         assert after.view_since_ns == before.view_since_ns
         assert after.deadline_ns > after.at_ns, "the lease has ended"
         assert after.boot != before.boot
         await asyncio.sleep(1)
-        assert (await report(heir)).view == before.view
+        assert (await report(successor)).view == before.view
         with suppress(FarmError):
-            await heir.ask("request", kind="leave")
+            await successor.ask("request", kind="leave")
         await listener
-        await reap(heir.pid)
+        await reap(successor.pid)
 
     with engine(write_farm(tmp_path), 2):
         asyncio.run(scene())

@@ -32,8 +32,8 @@ from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
 from farmd.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
+from farmd.model.bitmaps import CLOSED
 from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.planes import CLOSED
 from tests.raising import raises_kind
 from tests.unit.alone import write_farm
 from tests.unit.cluster.engine.test_process import Filter, alone, before, connected, engine_of, until
@@ -67,7 +67,7 @@ async def serves(path: Path) -> bool:
         report = from_json(EngineReport, (await link.ask("report"))["report"])
         link.close()
         await listener
-    return report.deadline_ns > report.at_ns and all(planes.own for planes in report.planes)
+    return report.deadline_ns > report.at_ns and all(bitmaps.own for bitmaps in report.bitmaps)
 
 
 def full_pipe() -> int:
@@ -137,7 +137,7 @@ def test_a_command_that_fails_closes_the_filter_and_ends_the_engine(
 
     asyncio.run(scene())
     assert filter_.deadline_ns == 0
-    assert set(filter_.planes.values()) == {CLOSED}
+    assert set(filter_.bitmaps.values()) == {CLOSED}
 
 
 def test_an_engine_that_was_restored_from_a_snapshot_closes_the_filter_and_ends(
@@ -175,4 +175,4 @@ def test_an_engine_that_was_restored_from_a_snapshot_closes_the_filter_and_ends(
         with raises_kind(RESTORED_FROM_SNAPSHOT):
             asyncio.run(asyncio.wait_for(scene(wire), 30))
     assert filter_.deadline_ns == 0
-    assert set(filter_.planes.values()) == {CLOSED}
+    assert set(filter_.bitmaps.values()) == {CLOSED}

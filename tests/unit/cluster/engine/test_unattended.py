@@ -53,7 +53,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 def gives_away(engine: Engine) -> bool:
     """It says so of every group."""
     (me,) = engine._node.status(boot_ns()).peers
-    return set(me.hindered) == {Unavailability.UNATTENDED}
+    return set(me.unavailable) == {Unavailability.UNATTENDED}
 
 
 async def test_it_serves_on_if_nobody_else_can(tmp_path: Path) -> None:
@@ -83,7 +83,7 @@ def test_it_leaves_only_if_the_others_are_a_majority(
         SimpleNamespace(
             node=NodeId(node),
             state=MemberState.FAILED if node in silent else MemberState.UP,
-            hindered=bytes([Unavailability.UNATTENDED] * (node in orphans)),
+            unavailable=bytes([Unavailability.UNATTENDED] * (node in orphans)),
         )
         for node in range(3)
     ]
@@ -142,7 +142,7 @@ async def test_it_serves_on_when_a_daemon_comes_back(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("comes_late", [True, False])
 @pytest.mark.parametrize("is_lost", [True, False], ids=["pins are gone", "upgrade"])
-async def test_only_the_heir_takes_clients_if_the_filter_was_lost(
+async def test_only_the_successor_takes_clients_if_the_filter_was_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_lost: bool, comes_late: bool
 ) -> None:
     monkeypatch.setattr(unattended, "DEPUTY_S", 1000.0)
@@ -161,9 +161,9 @@ async def test_only_the_heir_takes_clients_if_the_filter_was_lost(
     engine._do("pulse", {})
     assert gives_away(engine) is is_lost
     assert any(map(FILTER_LOST.matches, traffic_findings(config, engine._report(boot_ns())))) is is_lost
-    handover = engine._node.bequeath()
+    handover = engine._node.export_state()
     assert handover is not None
-    assert handover["hindrances"] == [], "the heir would never lift them"
+    assert handover["hindrances"] == [], "the successor would never lift them"
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
 
@@ -297,10 +297,10 @@ async def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daem
 
 @pytest.mark.parametrize("hangs", [True, False])
 def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) -> None:
-    node, hinder = Mock(), Mock()
-    node.status.return_value.planes = [Mock()]
-    unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, hinder, Mock(), Mock())._say(True)
-    hinder.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_commanded=not hangs)
+    node, mark_unavailable = Mock(), Mock()
+    node.status.return_value.bitmaps = [Mock()]
+    unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, mark_unavailable, Mock(), Mock())._say(True)
+    mark_unavailable.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_commanded=not hangs)
 
 
 def test_a_signal_makes_the_deputy_write_nothing() -> None:

@@ -76,7 +76,7 @@ def long_message(seed: int) -> ClusterMessage:
     """A proposal whose owners zlib cannot shorten much."""
     draw, view = random.Random(seed), playbook.view(1)
     owners = tuple(bytes(draw.choices(range(3), k=4096)) for _ in range(3))
-    return Propose(replace(view, owners=owners, weights=view.weights * 3, hindered=()), False, ())
+    return Propose(replace(view, owners=owners, weights=view.weights * 3, unavailable=()), False, ())
 
 
 def test_a_long_message_needs_no_ip_fragments_and_passes_the_filter_of_a_flood() -> None:

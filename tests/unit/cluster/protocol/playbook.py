@@ -171,10 +171,10 @@ class Playbook:
         return [one.event for one in self.did if isinstance(one, Happened)]
 
     def own(self) -> int:
-        return self.node.status(self.now_ns).planes[0].own
+        return self.node.status(self.now_ns).bitmaps[0].own
 
     def held(self) -> int:
-        return self.node.status(self.now_ns).planes[0].held
+        return self.node.status(self.now_ns).bitmaps[0].held
 
     def halted(self) -> bool:
         return any(isinstance(one, Halt) for one in self.did)

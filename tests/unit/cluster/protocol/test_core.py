@@ -187,12 +187,12 @@ class TestLease:
 class TestReleaseFirst:
     """Rule 5."""
 
-    def test_planes_are_written_before_the_promise_is_sent(self) -> None:
+    def test_bitmaps_are_written_before_the_promise_is_sent(self) -> None:
         play = Playbook().serving()
         four = view(2, ALL - {N2}, view(1))
         play.receive(N0, Propose(four, False, ()))
         order = play.order()
-        assert order.index("WritePlanes") < order.index("Promise") < order.index("Heartbeat")
+        assert order.index("WriteBitmaps") < order.index("Promise") < order.index("Heartbeat")
         assert play.own() == 0
         assert play.held() == view(1).share(0, N2)
 
@@ -272,8 +272,8 @@ class TestClearAndStart:
         play.hear(N1, B2, echo=seq, clear=True)
         assert play.own() == view(1).share(0, N2)
         play.receive(N0, Start(B2, (two.share(0, N2),)))
-        planes = play.node.status(play.now_ns).planes[0]
-        assert planes.own == planes.fresh == two.share(0, N2)
+        bitmaps = play.node.status(play.now_ns).bitmaps[0]
+        assert bitmaps.own == bitmaps.fresh == two.share(0, N2)
 
     def test_fresh_is_settled_when_nobody_holds_any_more(self) -> None:
         play = Playbook().serving()
@@ -281,11 +281,11 @@ class TestClearAndStart:
         for other in (N0, N1):
             play.hear(other, B2, echo=seq, clear=True, holding=True)
         play.receive(N0, Start(B2, (view(2).share(0, N2),)))
-        assert play.node.status(play.now_ns).planes[0].fresh
+        assert play.node.status(play.now_ns).bitmaps[0].fresh
         play.hear(N0, B2)
-        assert play.node.status(play.now_ns).planes[0].fresh, "node 1 still holds"
+        assert play.node.status(play.now_ns).bitmaps[0].fresh, "node 1 still holds"
         play.hear(N1, B2)
-        assert play.node.status(play.now_ns).planes[0].fresh == 0
+        assert play.node.status(play.now_ns).bitmaps[0].fresh == 0
 
     def test_a_peer_that_missed_the_view_is_helped(self) -> None:
         play = Playbook().serving(counter=2)
@@ -302,7 +302,7 @@ class TestRestart:
     """Rule 7."""
 
     def test_the_kernel_is_closed_before_anything_is_said(self) -> None:
-        assert Playbook().wait(0).order() == ["WriteLease", "WritePlanes", "Heartbeat"]
+        assert Playbook().wait(0).order() == ["WriteLease", "WriteBitmaps", "Heartbeat"]
 
     def test_a_voter_is_silent_for_the_promise_and_a_little_more(self) -> None:
         play = Playbook().wait(RESTART_MS - 2).hear(N0)

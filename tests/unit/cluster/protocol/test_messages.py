@@ -50,7 +50,7 @@ heartbeats = st.builds(
 )  # fmt: skip
 remaining = st.lists(st.tuples(nodes, u32), max_size=64).map(tuple)
 replies = st.builds(PreVoteReply, ballots, flags, ballots, ballots, remaining, st.none() | voter_sets)
-planes = st.lists(st.integers(0, ALL_BUCKETS), min_size=1, max_size=MAX_GROUPS).map(tuple)
+bitmaps = st.lists(st.integers(0, ALL_BUCKETS), min_size=1, max_size=MAX_GROUPS).map(tuple)
 request_ids = st.builds(RequestId, nodes, boots.filter(bool), u32)
 groups = st.none() | st.integers(0, MAX_GROUPS - 1)
 requests = (
@@ -73,12 +73,12 @@ def views(draw: st.DrawFn) -> View:
     weights = tuple(rng.randbytes(MAX_NODES) for _ in range(count))
     some = st.frozensets(nodes, max_size=5)
     idle = tuple(draw(st.frozensets(nodes, max_size=3)) for _ in range(count))
-    hindered = idle if any(idle) else ()
+    unavailable = idle if any(idle) else ()
     waiting = draw(st.frozensets(nodes))
     departures = Departures(waiting, waiting - draw(some))
     return View(
         draw(ballots), members, draw(some), weights, owners, draw(files), draw(voter_sets), draw(some), draw(u32),
-        hindered, departures, )  # fmt: skip
+        unavailable, departures, )  # fmt: skip
 
 
 proposals = st.builds(Propose, views(), flags, st.lists(request_ids, max_size=64).map(tuple))
@@ -88,8 +88,8 @@ messages: st.SearchStrategy[ClusterMessage] = (
     | replies
     | st.just(Fetch())
     | proposals
-    | st.builds(Promise, ballots, flags, planes)
-    | st.builds(Start, ballots, planes)
+    | st.builds(Promise, ballots, flags, bitmaps)
+    | st.builds(Start, ballots, bitmaps)
     | st.builds(Goodbye, boots)
     | st.builds(Ask, request_ids, requests, u32)
 )

@@ -40,7 +40,7 @@ def test_a_dead_nodes_clients_are_answered_at_once() -> None:
 
     (one,) = replays(play)
     assert one == ReplaySyns((gained,), play.now_ns - LOOK_BACK_NS)
-    assert play.order().index("WritePlanes") < play.order().index("ReplaySyns"), "the filter asks whose they are"
+    assert play.order().index("WriteBitmaps") < play.order().index("ReplaySyns"), "the filter asks whose they are"
     assert replays(play.wait(400)) == []
 
 
@@ -52,7 +52,7 @@ def test_a_live_nodes_clients_are_answered_when_its_own_answer_would_have_shown(
     assert replays(play) == []
     assert replays(play.wait(ROUND_TRIP_MS - 1)) == []
     first = replays(play.wait(1))
-    assert [one.planes for one in first] == [(gained,)]
+    assert [one.bitmaps for one in first] == [(gained,)]
     assert before_ns <= first[0].since_ns <= before_ns + 2_000_000, "it has answered all that came before"
     assert replays(play.wait(999)) == []
     assert replays(play.wait(1)) == [ReplaySyns((gained,), play.now_ns - LOOK_BACK_NS)], "unless it was overloaded"
@@ -64,15 +64,15 @@ def test_each_bucket_by_who_had_it() -> None:
     some = (1 << 2000) - 1
     gained = lose_node_1(play, contested=some, alive=True)
 
-    assert [one.planes for one in replays(play)] == [(gained & ~some,)]
-    assert [one.planes for one in replays(play.wait(ROUND_TRIP_MS))] == [(gained & some,)]
+    assert [one.bitmaps for one in replays(play)] == [(gained & ~some,)]
+    assert [one.bitmaps for one in replays(play.wait(ROUND_TRIP_MS))] == [(gained & some,)]
 
 
 def test_a_node_that_clients_cannot_reach_has_answered_nobody() -> None:
     play = Playbook().serving()
     gained = lose_node_1(play, contested=-1, alive=True, unfit=True)
 
-    assert [one.planes for one in replays(play)] == [(gained,)]
+    assert [one.bitmaps for one in replays(play)] == [(gained,)]
     assert replays(play.wait(400)) == []
 
 
@@ -82,7 +82,7 @@ def test_a_lease_that_is_regained() -> None:
     seq = play.wait(100).heartbeat().seq
     play.hear(N0, ballot(1), echo=seq, clear=True)
 
-    assert [one.planes for one in replays(play)] == [(view(1).share(0, N2),)]
+    assert [one.bitmaps for one in replays(play)] == [(view(1).share(0, N2),)]
 
 
 def test_what_was_open_all_the_time_is_not_looked_through() -> None:

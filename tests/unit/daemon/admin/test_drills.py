@@ -16,7 +16,7 @@ from farmd.client import Answer
 from farmd.daemon.admin import drills
 from farmd.daemon.admin.drills import Drills
 from farmd.daemon.api import server
-from farmd.model.callers import STRANGER, Caller
+from farmd.model.callers import ANONYMOUS, Caller
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.waiting import in_background
@@ -37,7 +37,13 @@ class ClusterOfThree:
         self.is_well = True
 
     async def call(
-        self, node: str, method: str, path: str, *_: Mapping[str, Any], within_s: float = 5.0, caller: Caller = STRANGER
+        self,
+        node: str,
+        method: str,
+        path: str,
+        *_: Mapping[str, Any],
+        within_s: float = 5.0,
+        caller: Caller = ANONYMOUS,
     ) -> Answer[Any]:
         assert method == "GET" or caller.name.startswith("a drill by "), "stories name who gave the order"
         if path == "/v1/modules/db":

@@ -82,7 +82,7 @@ async def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
         with pytest.raises(Refused, check=STANDBY_TEST_RUNNING.matches):
             stage.trial.begin()
         runs = asyncio.create_task(stage.trial.run())
-        text = "started on a clone of its standby's copy and answered after 1.2 s: 42 rows"
+        text = "started on a clone of its standby's replica and answered after 1.2 s: 42 rows"
         assert await stage.told.get() == ("module.trial_passed", text)
         assert stage.trial.last == {"at": AT, "good": True, "text": f"db {text}", "running": False}
 
@@ -90,7 +90,7 @@ async def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
         stage.trial.begin()
         assert await stage.told.get() == (
             "module.trial_failed",
-            "did not start on a clone of its standby's copy: FATAL: no",
+            "did not start on a clone of its standby's replica: FATAL: no",
         )
         runs.cancel()
         assert TrialStage(tmp_path).trial.last["text"].endswith("FATAL: no"), "also after a restart of farmd"
@@ -177,7 +177,7 @@ def test_the_standby_is_tried_once_each_night(
     assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == told
 
 
-def test_each_round_of_a_clone_copies_what_has_changed(tmp_path: Path) -> None:
+def test_each_round_of_a_clone_replicas_what_has_changed(tmp_path: Path) -> None:
     source, place = tmp_path / "source", tmp_path / "place"
     (source / "inner").mkdir(parents=True)
     for name in ("same", "changed", "gone", "inner/moved"):

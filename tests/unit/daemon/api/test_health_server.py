@@ -22,12 +22,12 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, Pai
 from farmd.daemon.api import health_server
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
 from farmd.daemon.network.connections import count_behind_balancer
-from farmd.daemon.policy.health import Health, ModuleHere, judge, rules_at
+from farmd.daemon.policy.health import Health, ModuleHere, classify, rules_at
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.host.net.listeners import Listener, is_served, listeners
 from farmd.host.net.sockets import Connection, SocketState
+from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.nodes import MemberState, NodeId, Role
-from farmd.model.planes import CLOSED, Planes
 from farmd.model.rules import Protocol
 from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
@@ -41,7 +41,7 @@ EVERYWHERE = [Listener(Protocol.TCP, ip_address("::"), port, both=True) for port
 def verdict(
     report: EngineReport, config: FarmConfig = FARM, now_ns: int = NOW_NS, served: list[Listener] = EVERYWHERE
 ) -> Health:
-    return judge(config, report, now_ns, config.rules, served)
+    return classify(config, report, now_ns, config.rules, served)
 
 
 def test_a_node_in_the_view_with_a_lease_takes_clients() -> None:
@@ -64,7 +64,7 @@ def unfit() -> EngineReport:
         (replace(farms.report(farms.view()), phase="leaving"), "node1 is leaving the farm"),
         (unfit(), "clients cannot reach node1"),
         (
-            replace(farms.report(farms.view()), planes=(Planes(own=1), CLOSED)),
+            replace(farms.report(farms.view()), bitmaps=(Bitmaps(own=1), CLOSED)),
             "node1 owns no bucket of group heavy yet",
         ),
     ],
@@ -83,7 +83,7 @@ def test_a_weight_of_nought_counts_for_its_group_only() -> None:
     light = bytes(0 if node == ME else weight for node, weight in enumerate(view.weights[1]))
     report = farms.report(replace(view, weights=(view.weights[0], light)))
     assert verdict(report) == Health(False, "node1 has weight 0 in group heavy")
-    assert judge(FARM, report, NOW_NS, FARM.rules[:1], EVERYWHERE).healthy
+    assert classify(FARM, report, NOW_NS, FARM.rules[:1], EVERYWHERE).healthy
 
 
 def test_a_service_must_listen_where_its_packets_come() -> None:
@@ -97,8 +97,8 @@ def test_a_service_must_listen_where_its_packets_come() -> None:
     ):
         served = [Listener(Protocol.TCP, ip_address(place), 80)]
         rule = FARM.rules[:1]
-        assert judge(FARM, report, NOW_NS, rule, served).healthy is external
-        assert judge(replace(FARM, delivery=Delivery.FLOOD), report, NOW_NS, rule, served).healthy is flood
+        assert classify(FARM, report, NOW_NS, rule, served).healthy is external
+        assert classify(replace(FARM, delivery=Delivery.FLOOD), report, NOW_NS, rule, served).healthy is flood
     assert verdict(report, served=EVERYWHERE[:1]).reason == "rule api: nothing on node1 listens on tcp port 8080"
     udp = [Listener(Protocol.UDP, IPv4Address(0), port) for port in (80, 8080)]
     assert not verdict(report, served=udp).healthy
@@ -119,17 +119,17 @@ def test_a_module_on_one_node_keeps_the_others_clients_from_nobody() -> None:
         "heavy", Path(), ModuleMode.LIGHT, rules=(ModuleRule("80", farms.VIP4, Protocol.TCP, range(1)),)
     )
     farm = replace(FARM, modules=(light,))
-    elsewhere = replace(farms.report(farms.view()), planes=(Planes(own=1), CLOSED))
+    elsewhere = replace(farms.report(farms.view()), bitmaps=(Bitmaps(own=1), CLOSED))
     web, web6, api = farm.rules
     assert rules_at("/health", farm) == (web, web6)
-    assert judge(farm, elsewhere, NOW_NS, (web, web6), EVERYWHERE).healthy
-    assert judge(farm, elsewhere, NOW_NS, (), EVERYWHERE).healthy
-    assert not judge(farm, elsewhere, NOW_NS, (api,), EVERYWHERE).healthy
+    assert classify(farm, elsewhere, NOW_NS, (web, web6), EVERYWHERE).healthy
+    assert classify(farm, elsewhere, NOW_NS, (), EVERYWHERE).healthy
+    assert not classify(farm, elsewhere, NOW_NS, (api,), EVERYWHERE).healthy
 
 
 DATABASE = ModuleConfig("heavy", Path(), ModuleMode.MIRROR, pair=PairConfig(("node1", "node2"), ("/srv",)))
 OWNS = farms.report(farms.view())
-OWNS_NOT = replace(OWNS, planes=(Planes(own=1), CLOSED))
+OWNS_NOT = replace(OWNS, bitmaps=(Bitmaps(own=1), CLOSED))
 PRIMARY = ModuleHere(ModuleState.PRIM, Readiness.READY, True)
 SECONDARY = ModuleHere(ModuleState.SECOND, Readiness.READY, False)
 
@@ -202,10 +202,10 @@ def test_connections_behind_a_balancer_are_counted_by_port() -> None:
         connection("10.77.0.11", 22),
         connection("10.77.0.11", 80, SocketState.TIME_WAIT),
     ]
-    census = count_behind_balancer(found, FARM.rules, [Planes(held=6), Planes()])
+    census = count_behind_balancer(found, FARM.rules, [Bitmaps(held=6), Bitmaps()])
     assert (census.established, census.held, census.forgettable) == (2, 0, (6, 0))
     any_port = replace(FARM.rules[0], vip=ip_address("10.77.0.100"), protocol=Protocol.TCP, port=0, last_port=65535)
-    assert count_behind_balancer(found, [any_port], [Planes()]).established == 1
+    assert count_behind_balancer(found, [any_port], [Bitmaps()]).established == 1
 
 
 def test_the_status_says_where_the_health_urls_are() -> None:

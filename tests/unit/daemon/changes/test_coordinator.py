@@ -204,7 +204,7 @@ async def test_an_address_that_another_server_does_not_have_is_refused_and_chang
     files = cluster.files("node0")
     wrong = replace(files, farm_toml=files.farm_toml.replace('"192.0.2.12"', '"192.0.2.21"'))
     with pytest.raises(FarmError, match=r"node1: address 192\.0\.2\.21: no interface has it"):
-        await cluster.change("node0", wrong, "ops", "a mistake")
+        await cluster.change("node0", wrong, "ops", "an error")
     assert all(cluster.files(node) == files for node in cluster.keepers)
 
 
@@ -213,7 +213,7 @@ async def test_what_a_server_lacks_already_keeps_nobody_from_changing_something_
     made, _ = await cluster.add_vip("node0", "192.0.2.102")
     assert made.number == 1
     with pytest.raises(FarmError, match=r"VIP 192\.0\.2\.103: no interface has it"):
-        await cluster.add_vip("node0", "192.0.2.103", "a mistake")
+        await cluster.add_vip("node0", "192.0.2.103", "an error")
 
 
 async def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_table(cluster: Cluster) -> None:
@@ -231,7 +231,7 @@ async def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_t
         assert [str(vip) for vip in config.vips] == ["192.0.2.100", "192.0.2.102", "192.0.2.101"]
 
 
-async def test_a_mistake_on_one_server_changes_nothing_anywhere(cluster: Cluster) -> None:
+async def test_an_error_on_one_server_changes_nothing_anywhere(cluster: Cluster) -> None:
     third = cluster.keepers["node2"].farm_toml
     third.write_text(third.read_text() + 'attach_mode = "sideways"\n')
 
@@ -574,7 +574,7 @@ async def test_a_revision_that_found_the_disk_full_is_put_in_its_place_later(
     assert "# ours" in late.farm_toml.with_name(folder.EDITED).read_text()
 
 
-async def test_a_mistake_in_one_servers_own_table_keeps_nobody_from_changing_anything(cluster: Cluster) -> None:
+async def test_an_error_in_one_servers_own_table_keeps_nobody_from_changing_anything(cluster: Cluster) -> None:
     keeper = cluster.keepers["node1"]
     good = f'{keeper.farm_toml.read_text()}state_dir = "state"\n'
     keeper.farm_toml.write_text(good)
@@ -786,16 +786,16 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     assert "node1" not in files.farm_toml
 
 
-async def test_a_store_gets_the_third_vote_only_if_every_server_reaches_it(
+async def test_a_store_gets_the_tiebreakers_vote_only_if_every_server_reaches_it(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     place = f"file:{tmp_path}"
     files = cluster.files("node0")
-    voted = replace(files, farm_toml=farm_text.with_third_vote(files.farm_toml, place))
+    voted = replace(files, farm_toml=farm_text.with_tiebreaker(files.farm_toml, place))
     stores = chain([FolderStore(tmp_path)], repeat(FolderStore(tmp_path / "not mounted")))
     monkeypatch.setattr("farmd.daemon.runtime.store_check.open_store", lambda *_: next(stores))
     with raises_kind(TIEBREAKER_UNUSABLE, place=place) as caught:
-        await cluster.change("node0", voted, "ops", "a mistake")
+        await cluster.change("node0", voted, "ops", "an error")
     assert caught.value.values["server"] in ("node1", "node2")
     assert "No such file" in caught.value.values["cause"]
     assert cluster.files("node0") == files
@@ -1064,7 +1064,7 @@ async def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_asid
     await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     keeper = cluster.keepers["node1"]
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
-    keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
+    keeper.farm_toml.write_text(f"an error\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
     assert api_of(keeper)._nothing_new(keeper.newest()) == (
         "revision 1 has the same files already; farmd did NOT apply an edit that is kept in "

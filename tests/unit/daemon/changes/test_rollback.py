@@ -293,7 +293,7 @@ def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     keeper = cluster.keepers["node0"]
     keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
-    keeper.farm_toml.write_text(f"a mistake\n{keeper.farm_toml.read_text()}")
+    keeper.farm_toml.write_text(f"an error\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
     with raises_kind(EDIT_NOT_APPLIED):
         order(cluster)
@@ -359,11 +359,11 @@ def test_apply_takes_no_mirror_module_away(tmp_path: Path) -> None:
         order(cluster)
 
 
-def test_a_module_whose_file_has_got_a_mistake_is_removed(tmp_path: Path) -> None:
+def test_a_module_whose_file_has_got_an_error_is_removed(tmp_path: Path) -> None:
     cluster, module = before_a_database(tmp_path, 80)
     order(cluster)
     with patch(f"{__name__}.api_of", return_value=api_of(cluster.keepers["node0"])):  # farmd ran before the edit.
-        (module / "module.toml").write_text("a mistake")
+        (module / "module.toml").write_text("an error")
         assert (order(cluster, module="db"), module.exists()) == (3, False)
 
 

@@ -93,7 +93,7 @@ def test_a_server_that_has_left_takes_any_key(tmp_path: Path) -> None:
 def test_an_edit_while_the_files_are_loaded_is_never_taken_for_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, as_ordered: bool
 ) -> None:
-    """Or farmd would note the mistake as what it came up with, and could not start the next time."""
+    """Or farmd would note the error as what it came up with, and could not start the next time."""
     config = came_up(tmp_path).config
     good, load = folder.snapshot(config), KeyedConfig.load
     assert good is not None

@@ -60,7 +60,7 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     assert "`farmctl promote m`" in problem["next_step"]
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
     assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
-    (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this copy"})
+    (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this replica"})
     assert "promote" not in problem["next_step"]
 
 
@@ -84,7 +84,7 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(mirror
     give_up = ["mirror demote m", "mirror resync m --give-up"]
     assert commands() == give_up
     mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
-    give_up[1:1] = ["mirror status m", "copy here"]  # The backup.
+    give_up[1:1] = ["mirror status m", "replica at"]  # The backup.
     assert commands() == ["module stop m", *give_up, "promote m --accept stale", "module start m"]
 
 
@@ -109,7 +109,7 @@ async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -
 
     process.ask.return_value["data"] |= {"role": "primary", "gate": "alone"}
     (problem,) = (await mirrors.show()).problems
-    text = "mirror m has only one current copy, so no failover is possible: node2 cannot be reached"
+    text = "mirror m has only one current replica, so no failover is possible: node2 cannot be reached"
     assert (problem["severity"], problem["text"], problem["node"]) == ("warning", text, "node2")
 
     process.ask.return_value["data"]["full"] = True  # Programs cannot write, which is worse than a lost secondary.

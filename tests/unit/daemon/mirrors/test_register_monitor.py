@@ -81,7 +81,7 @@ async def test_a_voter_and_the_servers_of_the_module_name_its_bad_disk(
     await asyncio.sleep(31)
     (problem,) = (await watch.show()).problems
     assert problem["severity"] == "error"
-    assert problem["text"].endswith("node3 cannot vote on whose copy counts: bad disk")
+    assert problem["text"].endswith("node3 cannot vote on whose replica counts: bad disk")
     troubles.clear()
     await asyncio.sleep(5)
     assert (await watch.show()).problems == []

@@ -14,7 +14,7 @@ from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, load, save
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.findings.catalogue.directories import MIRROR_STAYS_MOUNTED, MOUNT_IN_FOLDER
 from farmd.host.launch import LastingProcess, PlainProcesses
-from farmd.mirror.datapath import covers, kernel_mounts, removal
+from farmd.mirror.datapath import guard_mounts, kernel_mounts, removal
 from farmd.mirror.datapath.mount_places import BACKING
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.writing import until
@@ -40,7 +40,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_what_cannot_be_unmounted_stops_the_removal(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(covers, "mounted_in", lambda _: [folder / BACKING])
+    monkeypatch.setattr(guard_mounts, "mounted_in", lambda _: [folder / BACKING])
     monkeypatch.setattr(kernel_mounts, "_unmount", lambda *_: 1)  # as the kernel refuses it
     with raises_variant(MIRROR_STAYS_MOUNTED, mirror="m") as caught:
         removal.remove(folder)
@@ -71,8 +71,8 @@ def test_a_new_mirror_reads_nothing_that_an_interrupted_removal_left(folder: Pat
 
 _SLOW = """
 import pathlib, time
-from farmd.mirror.datapath import covers
-covers.uncover = lambda _, folder: (pathlib.Path(folder, "begun").touch(), time.sleep(2))
+from farmd.mirror.datapath import guard_mounts
+guard_mounts.unguard = lambda _, folder: (pathlib.Path(folder, "begun").touch(), time.sleep(2))
 """
 """As when a large image gives its files back."""
 
@@ -93,8 +93,8 @@ def test_the_next_farmd_waits_for_a_removal_that_is_under_way(folder: Path, tmp_
 
 _KEEPS_IMAGE = """
 import sys
-from farmd.mirror.datapath import covers
-covers.uncover = lambda *_: print("{}No space left on device", file=sys.stderr)
+from farmd.mirror.datapath import guard_mounts
+guard_mounts.unguard = lambda *_: print("{}No space left on device", file=sys.stderr)
 """
 
 

@@ -27,7 +27,9 @@ class Node:
         self.weights, self.unwell = {1: 100, 2: 0, 3: 0}, set()
         nodes = [SimpleNamespace(id=i, name=f"node{i}") for i in self.weights]
         self.report = Mock(has_lease=True, view=Mock(members={1, 2, 3}, weights=[self.weights]))
-        self.report.hindrance = lambda node, _: Unavailability.NOT_WELL if node in self.unwell else Unavailability.NONE
+        self.report.unavailability = lambda node, _: (
+            Unavailability.NOT_WELL if node in self.unwell else Unavailability.NONE
+        )
         self.supervisor = Mock(config=parse_module(MODULE, Path("front/module.toml")), is_paused=False)
         self.supervisor.agent_calls = Mock(ask=self._ask, meta=lambda _: AgentMetaData())
         config = Mock(me=nodes[0], nodes=nodes, groups=[SimpleNamespace(name="front", index=0)])

@@ -47,7 +47,7 @@ from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
-from farmd.modules.takeover import CopyRole, PairState
+from farmd.modules.takeover import PairState, ReplicaRole
 from tests.raising import raises_kind, raises_variant
 from tests.unit import fake_farmd, farms
 from tests.unit.cli.test_elsewhere import NOW, SECOND
@@ -95,10 +95,10 @@ STATUS: dict[str, Any] = {
 IN_SYNC = STATUS | {"role": "primary", "in_sync": True, "why": ""}
 
 
-def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
+def test_a_whole_replica_has_no_obstacle_and_knows_who_was_primary_last() -> None:
     seen = seen_of(STATUS, "nobody is primary")
 
-    assert (seen.role, seen.wait_reason, seen.connected, seen.peer_serves) == (CopyRole.IDLE, None, True, False)
+    assert (seen.role, seen.wait_reason, seen.connected, seen.peer_serves) == (ReplicaRole.IDLE, None, True, False)
     assert seen.served_last
 
 
@@ -108,7 +108,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"consistent": False}, ""),
         (
             {"half_synced": True},
-            "Only if you give up its copy, run `farmctl promote db --accept inconsistent`",
+            "Only if you give up its replica, run `farmctl promote db --accept inconsistent`",
         ),
         ({"half_synced": True, "has_snapshot": True}, "run `farmctl promote db --accept stale`"),
         ({"split": True}, "Run `farmctl mirror resync db --give-up`"),
@@ -117,7 +117,7 @@ def test_a_whole_copy_has_no_obstacle_and_knows_who_was_primary_last() -> None:
         ({"disk_hangs": True}, ""),
     ],
 )
-def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], remedy: str) -> None:
+def test_a_replica_that_cannot_serve_says_what_helps(changes: dict[str, Any], remedy: str) -> None:
     wait_reason = seen_of(STATUS | changes, "why").wait_reason
     assert wait_reason is not None
     assert remedy in wait_reason.remedy
@@ -127,7 +127,7 @@ def test_a_copy_that_cannot_serve_says_what_helps(changes: dict[str, Any], remed
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
-    assert seen_of(STATUS | {"role": "silent"}, "it did not answer within 1 s").role is CopyRole.SILENT
+    assert seen_of(STATUS | {"role": "silent"}, "it did not answer within 1 s").role is ReplicaRole.SILENT
 
 
 def module_with(
@@ -152,7 +152,7 @@ def module_with(
 
 def let_say(engine: FakeEngine, node: NodeId, *by_group: Unavailability) -> None:
     report = engine.report.return_value
-    peers = tuple(replace(peer, hindered=by_group) if peer.id == node else peer for peer in report.peers)
+    peers = tuple(replace(peer, unavailable=by_group) if peer.id == node else peer for peer in report.peers)
     engine.report.return_value = replace(report, peers=peers)
 
 
@@ -199,7 +199,7 @@ async def test_a_module_is_not_handed_over_to_a_node_that_says_that_it_cannot_st
     assert module._shall_leave is not bool(said)
 
 
-async def test_the_application_goes_on_if_the_other_copy_could_not_be_promoted() -> None:
+async def test_the_application_goes_on_if_the_other_replica_could_not_be_promoted() -> None:
     mirrors, nodes = FakeAgent(), AsyncMock()
     mirrors.status.return_value = IN_SYNC
     mirrors.command.side_effect, nodes.call.return_value.data = Refused("swap", "no", ""), {"missing": ""}
@@ -236,7 +236,7 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
     keeper.first_mark.touch()
     mirrors.status.return_value = STATUS | {"why": ""}
     asyncio.run(module._step())
-    assert not keeper.first_mark.exists(), "it would make a copy that somebody gives up later the only one"
+    assert not keeper.first_mark.exists(), "it would make a replica that somebody gives up later the only one"
 
 
 def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -251,12 +251,12 @@ def test_the_last_server_tries_a_database_that_it_once_gave_up(monkeypatch: pyte
     keeper.command.assert_called_once_with("start")
 
 
-def test_two_servers_without_a_third_vote_are_told_that_a_person_has_to_decide() -> None:
+def test_two_servers_without_a_tiebreaker_are_told_that_a_person_has_to_decide() -> None:
     module = module_with(FakeAgent(), MagicMock(), AsyncMock())
     module.readiness.finding = None
     assert list(module.findings()) == []
     two = replace(farms.config(), members=farms.config().members[:2], voters=frozenset((ME, OTHER)))
-    for config, problems in ((two, 1), (replace(two, third_vote="file:/srv/votes"), 0)):
+    for config, problems in ((two, 1), (replace(two, tiebreaker="file:/srv/votes"), 0)):
         module._config = config
         assert len(list(module.findings())) == problems
 
@@ -422,7 +422,7 @@ def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) 
 
 
 @pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
-def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role: str, looks: int) -> None:
+def test_a_service_that_systemd_has_started_beside_a_guarded_replica_is_ended(role: str, looks: int) -> None:
     """Samba and Firebird start at boot without their data, and would be taken for the application at a takeover."""
     mirrors, keeper = FakeAgent(), MagicMock(is_paused=False)
     mirrors.status.return_value = STATUS | {"role": role, "why": ""}
@@ -435,7 +435,7 @@ def test_a_service_that_systemd_has_started_beside_a_covered_copy_is_ended(role:
     assert keeper.stop_strays.await_count == looks
 
 
-def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -> None:
+def test_both_nodes_say_how_the_first_replica_gets_into_its_image(tmp_path: Path) -> None:
     mirrors, keeper, engine, nodes = FakeAgent(), MagicMock(), AsyncMock(), AsyncMock()
     new = STATUS | {"generation": "0", "consistent": False, "why": "nothing", "history": [], "image_bytes": 1 << 30}
     mirrors.status.return_value = new
@@ -457,7 +457,7 @@ def test_both_nodes_say_how_the_first_copy_gets_into_its_image(tmp_path: Path) -
     assert module._machine.wait_reason.remedy.endswith("larger. To give up, run `farmctl module remove heavy`")
 
 
-def test_only_module_add_begins_with_an_empty_copy_unasked(tmp_path: Path) -> None:
+def test_only_module_add_begins_with_an_empty_replica_unasked(tmp_path: Path) -> None:
     mirrors, keeper = FakeAgent(), MagicMock(first_mark=tmp_path / "first")
     mirrors.status.return_value = STATUS
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock())
@@ -531,7 +531,7 @@ async def test_a_module_is_not_called_stopped_where_only_farmd_is(there: Unavail
 
 
 @pytest.mark.parametrize(("role", "shown"), [("primary", "PRIM"), ("secondary", "WAIT"), ("stopped", "WAIT")])
-async def test_an_adopted_application_is_shown_as_prim_only_if_its_copy_is_primary(role: str, shown: str) -> None:
+async def test_an_adopted_application_is_shown_as_prim_only_if_its_replica_is_primary(role: str, shown: str) -> None:
     """The other node may have taken over while no farmd ran here."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
@@ -641,7 +641,7 @@ def test_prim_is_refused_while_the_module_is_stopped() -> None:
 
 
 @pytest.mark.parametrize("there", [Unavailability.NOT_WELL, Unavailability.NONE])
-@pytest.mark.parametrize("advice", ["promote either node", "the copies differ"])
+@pytest.mark.parametrize("advice", ["promote either node", "the replicas differ"])
 async def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_promotion(
     there: Unavailability, advice: str
 ) -> None:
@@ -676,11 +676,11 @@ def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
         asyncio.run(fitness.refuse_second_primary(has_lease=True, peer_has_clients=True))
 
 
-def test_a_copy_without_a_connection_to_the_serving_peer_names_the_port() -> None:
+def test_a_replica_without_a_connection_to_the_serving_peer_names_the_port() -> None:
     mirror = MagicMock(arbiter="voters:", peer="10.0.0.2:4810")
     apart = STATUS | {"peer": {"connected": False, "primary": None}}
     whole, new = seen_of(apart, "why"), seen_of(apart | {"generation": "0", "consistent": False}, "why")
-    stale = Refused("promote", "this copy is stale", "Start node 2", "stale")
+    stale = Refused("promote", "this replica is stale", "Start node 2", "stale")
 
     assert beside_serving_peer(whole, "node2", mirror).wait_reason is None, "it must be able to take over"
     assert "port 4810" in str(beside_serving_peer(new, "node2", mirror).wait_reason)

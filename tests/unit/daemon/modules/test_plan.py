@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd looks for before a running database gets a second copy."""
+"""What farmd looks for before a running database gets a second replica."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ GB = 10**9
 
 
 class Other:
-    """The server that shall get the second copy."""
+    """The server that shall get the second replica."""
 
     def __init__(self, holds: int | None, *, was_mirrored: bool = False) -> None:
         self._holds, self._said = holds, {"was_mirrored": was_mirrored}
@@ -93,7 +93,7 @@ def test_an_order_on_the_wrong_server_is_noticed(
         pytest.param("refused", "/srv/db", Other(GB), False, id="never added"),
     ],
 )
-def test_the_other_copy_of_a_removed_mirror_is_not_overwritten_unasked(
+def test_the_other_replica_of_a_removed_mirror_is_not_overwritten_unasked(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, version: str, directory: str, other: Other, asks: bool
 ) -> None:
     monkeypatch.setattr(datafolders, "ask", AsyncMock(side_effect=[(7, True), GB]))
@@ -185,5 +185,5 @@ def test_a_module_does_not_get_a_directory_of_a_mirror_that_a_person_has_made(
 async def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> None:
     *nodes, third = farms.config().members
     config = replace(farms.config(), members=(*nodes, replace(third, role=Role.WITNESS)))
-    with raises_kind(INVALID_STANDBY, cause="a witness only votes, and keeps no copy", remedy="Name node2"):
+    with raises_kind(INVALID_STANDBY, cause="a witness only votes, and keeps no replica", remedy="Name node2"):
         await plan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock())

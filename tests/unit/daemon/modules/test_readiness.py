@@ -30,7 +30,7 @@ from farmd.findings.catalogue.modules import (
 from farmd.host import datafolders, systemd
 from farmd.model.rules import Protocol
 from farmd.modules import catalogue
-from farmd.modules.takeover import CopyRole
+from farmd.modules.takeover import ReplicaRole
 from tests.raising import raises_kind
 
 
@@ -73,23 +73,23 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
 
     fitness = PairReadiness(config, mirrors, nodes, "node2", lambda _, text, *__: told.append(text))
 
-    def look(role: CopyRole) -> str:
+    def look(role: ReplicaRole) -> str:
         asyncio.run(fitness._check(role))
         return fitness.finding.text if fitness.finding else ""
 
-    assert look(CopyRole.PRIMARY) == ""
+    assert look(ReplicaRole.PRIMARY) == ""
     (tmp_path / "data/link").symlink_to("../space")
-    assert look(CopyRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 gets no copy of that data"
-    assert look(CopyRole.SECONDARY) == "module db could not start on this server: mariadb is not installed"
-    assert look(CopyRole.SECONDARY)
+    assert look(ReplicaRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 gets no copy of that data"
+    assert look(ReplicaRole.SECONDARY) == "module db could not start on this server: mariadb is not installed"
+    assert look(ReplicaRole.SECONDARY)
     state.load = "loaded"
-    assert look(CopyRole.SECONDARY) == ""
+    assert look(ReplicaRole.SECONDARY) == ""
     with socket.create_server(("127.0.0.1", 0)) as stray:
         port = stray.getsockname()[1]
         rule = ModuleRule("db", ip_address("127.0.0.1"), Protocol.TCP, range(port, port + 1))
         fitness._config = replace(config, rules=(rule,))
-        assert look(CopyRole.SECONDARY).endswith(f": another program listens on port {port}/tcp")
-    assert look(CopyRole.SECONDARY) == ""
+        assert look(ReplicaRole.SECONDARY).endswith(f": another program listens on port {port}/tcp")
+    assert look(ReplicaRole.SECONDARY) == ""
     assert len(told) == 3, "nothing is told twice"
 
 
@@ -103,23 +103,23 @@ def test_a_database_that_runs_on_after_an_update_is_told(tmp_path: Path, monkeyp
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("postgresql@15-main",))
         told: list[str] = []
         fitness = PairReadiness(config, AsyncMock(), AsyncMock(), "node2", lambda _, text, *__: told.append(text))
-        asyncio.run(fitness._check(CopyRole.PRIMARY))
+        asyncio.run(fitness._check(ReplicaRole.PRIMARY))
         assert told == []
 
         program.unlink()
         shutil.copy("/bin/sleep", program)
-        asyncio.run(fitness._check(CopyRole.PRIMARY))
+        asyncio.run(fitness._check(ReplicaRole.PRIMARY))
         running.kill()
     assert told == [f"still runs {program} as it was before an update"]
 
 
 async def test_the_checks_go_on_after_the_mirror_has_not_answered() -> None:
-    """The status of a silent agent names no copy. That ended the task, and all later warnings with it."""
+    """The status of a silent agent names no replica. That ended the task, and all later warnings with it."""
     config: Any = SimpleNamespace(name="db", units=(), rules=(), services=(), pair=None, checks=())
     mirrors = AsyncMock(status=AsyncMock(return_value={}))
 
     checks = asyncio.create_task(
-        PairReadiness(config, mirrors, AsyncMock(), "node2", Mock(), lambda: CopyRole.SECONDARY).run()
+        PairReadiness(config, mirrors, AsyncMock(), "node2", Mock(), lambda: ReplicaRole.SECONDARY).run()
     )
     await asyncio.wait([checks], timeout=0.1)
     mirrors.status.assert_awaited()
@@ -164,17 +164,17 @@ def test_the_error_about_a_dropped_tablespace_stays_until_a_checkpoint(monkeypat
     monkeypatch.setattr("farmd.daemon.modules.services.ApplicationCheckpoint.write", write)
     for held in ([], ["/srv/ts"], ["/srv/ts"], [], []):
         monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[held, []]))
-        asyncio.run(fitness._check(CopyRole.PRIMARY))
+        asyncio.run(fitness._check(ReplicaRole.PRIMARY))
     assert (shown_at_checkpoints, fitness.finding) == ([True], None)
 
 
-def test_a_mistake_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: pytest.MonkeyPatch) -> None:
     late = "sleep 0.3; echo 'line 9'"  # A busy database takes longer than a peer may take for an answer.
     monkeypatch.setattr("farmd.daemon.modules.readiness._ASK_S", 0.2)
     monkeypatch.setattr(datafolders, "ask", AsyncMock(return_value=[[], []]))
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "unconfined", lambda argv, *_: argv)
-    monkeypatch.setattr(catalogue, "mistakes_script", Mock(side_effect=[late, "echo away >&2; exit 2"]))
+    monkeypatch.setattr(catalogue, "validation_script", Mock(side_effect=[late, "echo away >&2; exit 2"]))
     nodes = AsyncMock(call=AsyncMock(return_value=Mock(data={"missing": ""})))
     fitness = PairReadiness(ModuleConfig("db", Path("db"), ModuleMode.MIRROR), AsyncMock(), nodes, "node2", Mock())
 

@@ -91,7 +91,7 @@ def _module_was_removed(tmp_path: Path, before: memory.ModuleMemory) -> None:
         (DISPLACED, None, True),
         (replace(DISPLACED, wanted=None), BLANK, True),  # Its script `config` has failed.
         (WAITED, BLANK, False),  # It never ran on this server.
-        (RAN, BLANK, False),  # Somebody has given this copy up.
+        (RAN, BLANK, False),  # Somebody has given this replica up.
         (DISPLACED, HALF_COPIED, False),
         (DISPLACED, _led_by(1), True),
         (RAN, _led_by(2, 1), True),
@@ -177,7 +177,7 @@ def test_a_server_that_is_cut_off_waits_until_the_register_answers(
     assert "`farmctl mirror stop db`" in told.call_args_list[0].args[2]
 
 
-def test_a_copy_whose_agent_has_died_is_not_started(tmp_path: Path, units: AsyncMock) -> None:
+def test_a_replica_whose_agent_has_died_is_not_started(tmp_path: Path, units: AsyncMock) -> None:
     _module_was_removed(tmp_path, RAN)
     mirrors = _mirrors(tmp_path, _led_by(1))
     mirrors.status.return_value = {"role": "stopped", "wanted": True, "node": 1}

@@ -65,7 +65,7 @@ class Weights(EngineClient):
         else:
             mine, *others = self.said.peers
             why = Unavailability.NOT_WELL if arguments["there"] else Unavailability.NONE
-            self.said = replace(self.said, peers=(replace(mine, hindered=(Unavailability.NONE, why)), *others))
+            self.said = replace(self.said, peers=(replace(mine, unavailable=(Unavailability.NONE, why)), *others))
 
     def set(self, weight: int) -> None:
         view = self.said.view
@@ -125,7 +125,7 @@ async def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: P
     await engine.poll()
     assert engine.others_serve
     ill = (Unavailability.NONE, Unavailability.NOT_WELL)
-    engine.said = replace(engine.said, peers=tuple(replace(peer, hindered=ill) for peer in engine.said.peers))
+    engine.said = replace(engine.said, peers=tuple(replace(peer, unavailable=ill) for peer in engine.said.peers))
     await engine.poll()
     assert not engine.others_serve
 

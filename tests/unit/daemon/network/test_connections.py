@@ -14,7 +14,7 @@ from farmd.cluster.engine.nat import NatWatch
 from farmd.daemon.network.connections import Census, SocketCensus
 from farmd.filter.hash import bucket_of
 from farmd.host.net.sockets import Connection, SocketState
-from farmd.model.planes import Planes
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.rules import Address, Affinity, ClientConnection
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
@@ -31,17 +31,17 @@ async def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket
         patch.object(census, "take", AsyncMock(side_effect=counts)),
         patch.object(census, "_old", Mock(end_overdue=lambda *_: 0)),
     ):
-        await census._count(Mock(at_ns=0, view_since_ns=0, planes=()))
+        await census._count(Mock(at_ns=0, view_since_ns=0, bitmaps=()))
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
     ]
 
 
 def census_without_rule(client: Address, *, drops: bool = False, moved_s: int = 60) -> tuple[Census, int]:
-    """The census of one socket at a port that no rule names, and the plane of its bucket, which is held."""
+    """The census of one socket at a port that no rule names, and the bitmap of its bucket, which is held."""
     held = 1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, client, 0)
     census = SocketCensus(replace(farms.config(), drop_without_rule=drops), farms.KEY, Mock(), Mock())
-    report = Mock(view=None, planes=(Planes(held=held), Planes()), at_ns=moved_s * 10**9, view_since_ns=0)
+    report = Mock(view=None, bitmaps=(Bitmaps(held=held), Bitmaps()), at_ns=moved_s * 10**9, view_since_ns=0)
     found = [Connection(farms.VIP4, 2222, client, 40000, SocketState.ESTABLISHED, bytes(8))]
     with (
         patch("farmd.host.net.sockets.connections", return_value=found),
@@ -75,7 +75,7 @@ def test_what_nat_passes_on_without_a_rule_counts_if_the_filter_accepts_it(drops
 
 @pytest.mark.parametrize(("fresh", "looks"), [(1, 20), (0, 0)])
 def test_a_first_client_behind_nat_does_not_wait_for_the_next_count(fresh: int, looks: int) -> None:
-    reports = [Mock(planes=(Planes(own=1, fresh=fresh),)), asyncio.CancelledError]
+    reports = [Mock(bitmaps=(Bitmaps(own=1, fresh=fresh),)), asyncio.CancelledError]
     census = SocketCensus(farms.config(), farms.KEY, Mock(report=AsyncMock(side_effect=reports)), Mock())
     with (
         patch.object(census, "_count", AsyncMock(return_value=False)),

@@ -175,7 +175,7 @@ def test_the_switch_is_not_blamed_for_frames_that_nobody_sent(monkeypatch: pytes
     assert [is_deaf_after(30, off), is_deaf_after(5, up), is_deaf_after(10, up)] == [False, False, True]
 
     bare = replace(
-        up, peers=(up.peers[0], *(replace(one, hindered=(Unavailability.UNATTENDED,)) for one in up.peers[1:]))
+        up, peers=(up.peers[0], *(replace(one, unavailable=(Unavailability.UNATTENDED,)) for one in up.peers[1:]))
     )
     assert not is_deaf_after(1, bare), "their engines run, but only a farmd sends the frames"
     assert not is_deaf_after(30, bare)

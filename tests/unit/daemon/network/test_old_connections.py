@@ -12,7 +12,7 @@ import pytest
 
 from farmd.daemon.network.connections import OldConnections, take_census
 from farmd.host.net.sockets import Connection, SocketState
-from farmd.model.planes import Planes
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.rules import ClientConnection
 from tests.unit import farms
 
@@ -75,7 +75,7 @@ def test_a_held_connection_ends_only_if_its_bucket_is_given_up_under_a_lease(
     config, report = farms.config(), farms.report(farms.view())
     old, rule = OldConnections(config), config.rules[0]
     found = [Connection(rule.vip, rule.port, ip_address("203.0.113.7"), 40000, SocketState.ESTABLISHED)]
-    for planes in (Planes(held=1), Planes(own=own)):
-        old.end_overdue(report, take_census(found, [rule], [planes], b"", lambda *_: 0))
+    for bitmaps in (Bitmaps(held=1), Bitmaps(own=own)):
+        old.end_overdue(report, take_census(found, [rule], [bitmaps], b"", lambda *_: 0))
         report = report if has_lease else replace(report, deadline_ns=0)
     assert end.called == ends

@@ -25,19 +25,19 @@ SERVED = [Listener(Protocol.TCP, ip_address("::"), port, both=True) for port in 
 VIEW = farms.view()
 
 
-def hindered(default=(), heavy=()):
-    return replace(VIEW, hindered=(frozenset(default), frozenset(heavy)))
+def unavailable(default=(), heavy=()):
+    return replace(VIEW, unavailable=(frozenset(default), frozenset(heavy)))
 
 
 def test_with_a_filter_a_node_announces_also_what_it_only_passes_on() -> None:
-    assert to_announce(DIRECTED, hindered([ME], [ME]), ()) == {VIP4: [], VIP6: []}
+    assert to_announce(DIRECTED, unavailable([ME], [ME]), ()) == {VIP4: [], VIP6: []}
 
 
 @pytest.mark.parametrize("config", [DIRECTED, EXTERNAL], ids=["directed", "external"])
 def test_a_drained_node_announces_only_if_it_is_needed(config) -> None:
     drained = farms.view(drained=frozenset({ME}))
     assert not to_announce(config, drained, SERVED)
-    needed = replace(drained, hindered=(frozenset({TWO, THREE}),) * 2)
+    needed = replace(drained, unavailable=(frozenset({TWO, THREE}),) * 2)
     assert set(to_announce(config, needed, SERVED)) == {VIP4, VIP6}
 
 
@@ -51,8 +51,8 @@ def test_nothing_is_announced_while_flood_is_still_in_force() -> None:
 
 def test_without_a_filter_the_nodes_that_serve_most_of_a_vip_announce_it() -> None:
     assert to_announce(EXTERNAL, VIEW, SERVED) == {VIP4: ["default", "heavy"], VIP6: ["default"]}
-    assert to_announce(EXTERNAL, hindered(heavy=[ME]), SERVED) == {VIP6: ["default"]}
-    assert to_announce(EXTERNAL, hindered(heavy=farms.NODES), SERVED) == {VIP4: ["default"], VIP6: ["default"]}
+    assert to_announce(EXTERNAL, unavailable(heavy=[ME]), SERVED) == {VIP6: ["default"]}
+    assert to_announce(EXTERNAL, unavailable(heavy=farms.NODES), SERVED) == {VIP4: ["default"], VIP6: ["default"]}
 
 
 def test_a_vip_without_any_listener_is_not_announced() -> None:
@@ -63,9 +63,11 @@ def test_a_vip_with_one_owner_is_announced_by_it_alone() -> None:
     module = Mock(has_one_owner=True)
     module.name = "heavy"
     config = replace(EXTERNAL, modules=(module,))
-    mine, other = (replace(hindered([ME]), weights=(VIEW.weights[0], weights_table({node: 100}))) for node in (ME, TWO))
+    mine, other = (
+        replace(unavailable([ME]), weights=(VIEW.weights[0], weights_table({node: 100}))) for node in (ME, TWO)
+    )
     assert to_announce(config, mine, SERVED) == {VIP4: ["heavy"]}
-    assert VIP4 not in to_announce(config, replace(other, hindered=()), SERVED)
+    assert VIP4 not in to_announce(config, replace(other, unavailable=()), SERVED)
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ def test_a_node_that_is_drained_to_leave_is_not_counted_on() -> None:
 
 def test_an_undrained_node_gets_no_clients_that_it_could_not_answer() -> None:
     report = farms.report(farms.view(drained=frozenset({TWO})))
-    peers = tuple(replace(one, hindered=(Unavailability.NOT_WELL,) * (one.id == TWO)) for one in report.peers)
+    peers = tuple(replace(one, unavailable=(Unavailability.NOT_WELL,) * (one.id == TWO)) for one in report.peers)
     then = Snapshot(FARM, replace(report, peers=peers)).predict(Ready(TWO))
     assert (set(then.weights(0)), set(then.weights(1))) == ({ONE, THREE}, {ONE, TWO, THREE})
 

@@ -152,9 +152,9 @@ def test_who_serves_though_it_is_drained_may_not_drain_those_that_are_away() -> 
         (Unavailability.RECOVERING, "The service has just come back on node2 and node3"),
     ],
 )
-def test_a_refusal_names_what_hinders_the_other_nodes(why: Unavailability, step: str) -> None:
-    report = farms.report(replace(farms.view(), hindered=(frozenset({TWO, THREE}), frozenset())))
-    peers = tuple(peer if peer.id == ONE else replace(peer, hindered=(why,)) for peer in report.peers)
+def test_a_refusal_names_why_the_other_nodes_are_unavailable(why: Unavailability, step: str) -> None:
+    report = farms.report(replace(farms.view(), unavailable=(frozenset({TWO, THREE}), frozenset())))
+    peers = tuple(peer if peer.id == ONE else replace(peer, unavailable=(why,)) for peer in report.peers)
     with raises_variant(LAST_NODE) as drain:
         check_drain(Snapshot(FARM, replace(report, peers=peers)), FARM.me)
     with raises_variant(LAST_NODE_LEAVES) as leave:

@@ -28,9 +28,9 @@ def report(said: dict[NodeId, tuple[Unavailability, ...]], missing: dict[int, in
     """The farm after those nodes have given group `default` away, as node1 sees it."""
     before = farms.report(farms.view())
     assert before.view is not None
-    hindered = (frozenset(said), frozenset[NodeId]()) if len(said) < len(farms.NODES) else ()
-    view = successor(before.view, before.view.ballot, before.view.members, hindered=hindered)
-    peers = tuple(replace(peer, hindered=said.get(peer.id, ())) for peer in before.peers)
+    unavailable = (frozenset(said), frozenset[NodeId]()) if len(said) < len(farms.NODES) else ()
+    view = successor(before.view, before.view.ballot, before.view.members, unavailable=unavailable)
+    peers = tuple(replace(peer, unavailable=said.get(peer.id, ())) for peer in before.peers)
     made = replace(before, view=view, peers=peers, missing=missing)
     assert from_json(EngineReport, to_json(made)) == made
     return made
@@ -113,7 +113,7 @@ def test_a_drained_node_that_has_to_serve() -> None:
     told = report({N1: GONE, N3: GONE}, {})
     assert told.view is not None
     view = successor(
-        told.view, told.view.ballot, told.view.members, drained=frozenset({N2}), hindered=told.view.hindered
+        told.view, told.view.ballot, told.view.members, drained=frozenset({N2}), unavailable=told.view.unavailable
     )
     assert [view.weight(0, node) for node in farms.NODES] == [0, 100, 0]
     assert view.weight(1, N2) == 0
@@ -154,8 +154,8 @@ def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:
     weights = (told.view.weights[0], weights_table({N3: 100}))
     view = replace(told.view, weights=weights, members=frozenset((N1, N2)))
 
-    def dark(hindrance: Unavailability) -> list[str]:
-        peers = tuple(replace(peer, hindered=(Unavailability.NONE, hindrance)) for peer in told.peers)
+    def dark(unavailability: Unavailability) -> list[str]:
+        peers = tuple(replace(peer, unavailable=(Unavailability.NONE, unavailability)) for peer in told.peers)
         shown = farm_status(config, replace(told, view=view, peers=peers), boot_ns(), LocalFacts(()))
         return [one["text"] for one in shown["problems"] if "nobody serves" in one["text"]]
 

@@ -79,7 +79,7 @@ def test_a_new_gateway_must_answer_in_profile_available(monkeypatch: pytest.Monk
 def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, good_on: int) -> None:
     cluster = Cluster(tmp_path)
     files = cluster.files("node0")
-    voted = replace(files, farm_toml=farm_text.with_third_vote(files.farm_toml, f"file:{tmp_path}"))
+    voted = replace(files, farm_toml=farm_text.with_tiebreaker(files.farm_toml, f"file:{tmp_path}"))
     asyncio.run(cluster.change("node0", voted, "ops", "a store"))
     good = iter([FolderStore(tmp_path)] * good_on)
     monkeypatch.setattr(
@@ -90,16 +90,16 @@ def test_new_credentials_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     asyncio.run(cluster.add_vip("node0", "192.0.2.103", "this needs no store"))
 
 
-@pytest.mark.parametrize("config", [AVAILABLE, replace(PAIR, third_vote="etcd://store:2379")], ids=["gateway", "store"])
+@pytest.mark.parametrize("config", [AVAILABLE, replace(PAIR, tiebreaker="etcd://store:2379")], ids=["gateway", "store"])
 def test_one_of_two_stays_if_the_other_says_that_it_could_not_go_on(config: FarmConfig) -> None:
     report = replace(seen({}), peers=seen({}).peers[:2])
     watch = GatewayMonitor(GATEWAY, MagicMock(), config, AsyncMock(report=AsyncMock(return_value=report)), MagicMock())
     watch._misses = 3
     troubled: dict[str, object] = {"problems": asyncio.run(watch.show()).problems}
-    if config.third_vote:
+    if config.tiebreaker:
         troubled = {"problems": [], "third_vote": [{"answers": False}]}
     call = AsyncMock(return_value=MagicMock(data=troubled))
-    missed = "store of the third vote" if config.third_vote else "gateway 10.77.0.1"
+    missed = "tiebreaker" if config.tiebreaker else "gateway 10.77.0.1"
     with raises_variant(TIEBREAKER_NEEDED, unreachable=f"for node2, the {missed} does not answer"):
         leave(report, config, call)
 
@@ -200,17 +200,17 @@ async def test_a_server_that_alone_misses_the_gateway_may_leave_if_its_peer_says
 
 
 def test_a_drain_is_refused_if_the_node_would_go_on_serving_beside_another_drained_one() -> None:
-    view = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, THREE), hindered=(frozenset({TWO}),) * 2)
+    view = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, THREE), unavailable=(frozenset({TWO}),) * 2)
     with raises_variant(LAST_UNDRAINED_NODE, group="default"):
         check_drain(Snapshot(FARM, farms.report(view)), FARM.me)
-    check_drain(Snapshot(FARM, farms.report(replace(view, hindered=()))), FARM.me)
+    check_drain(Snapshot(FARM, farms.report(replace(view, unavailable=()))), FARM.me)
 
 
-@pytest.mark.parametrize(("hindered", "says"), [((), "takes no new"), ((frozenset({TWO}),) * 2, "it takes new")])
+@pytest.mark.parametrize(("unavailable", "says"), [((), "takes no new"), ((frozenset({TWO}),) * 2, "it takes new")])
 def test_a_leave_says_whether_the_node_still_gets_clients(
-    monkeypatch: pytest.MonkeyPatch, hindered: tuple[frozenset[NodeId], ...], says: str
+    monkeypatch: pytest.MonkeyPatch, unavailable: tuple[frozenset[NodeId], ...], says: str
 ) -> None:
-    after = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, ONE, THREE), hindered=hindered)
+    after = replace(weighted({ONE: 100, TWO: 100, THREE: 100}, ONE, THREE), unavailable=unavailable)
     monkeypatch.setattr("farmd.daemon.runtime.engine_client.EngineClient.submit", AsyncMock(return_value=after))
     backend, _ = backend_of(seen({}), AsyncMock())
     monkeypatch.setattr(backend.departure, "_write_mark", AsyncMock())

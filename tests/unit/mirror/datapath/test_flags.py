@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node remembers about its copy if a flag file is damaged, or cannot be written."""
+"""What a node remembers about its replica if a flag file is damaged, or cannot be written."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ import errno
 from pathlib import Path
 from unittest.mock import MagicMock, patch
 
-from farmd.mirror.datapath.copy_state import VERIFY_FINDING
-from farmd.mirror.datapath.covers import BYPASSED
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.guard_mounts import BYPASSED
+from farmd.mirror.datapath.replica_state import VERIFY_FINDING
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.replication.last_verify import LastVerify
 from farmd.model.generation import Cause, Generation, HistoryEntry
@@ -55,13 +55,13 @@ def test_a_damaged_flag_still_says_that_the_mirror_was_bypassed(tmp_path: Path) 
     assert NodeJournal(tmp_path, bytes(16)).bypassed
 
 
-def test_a_damaged_finding_still_doubts_the_copy(tmp_path: Path) -> None:
+def test_a_damaged_finding_still_doubts_the_replica(tmp_path: Path) -> None:
     _on_node_two(tmp_path)[1].handlers["verified"](FINDING)
     _flip(tmp_path / VERIFY_FINDING, (tmp_path / VERIFY_FINDING).read_bytes().index(b"1, "))  # "0 differences"
 
     restarted, _ = _on_node_two(tmp_path)
 
-    assert restarted.doubts_this_copy(LED_BY_ONE)
+    assert restarted.doubts_this_replica(LED_BY_ONE)
     assert "is damaged" in restarted.in_words(in_sync=True)
 
 
@@ -71,4 +71,4 @@ def test_a_secondary_that_cannot_write_the_finding_disconnects(tmp_path: Path) -
         peer.handlers["verified"](FINDING)
 
     assert "cannot be written" in peer.drop.call_args.args[0]
-    assert last.doubts_this_copy(LED_BY_ONE)
+    assert last.doubts_this_replica(LED_BY_ONE)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A directory that was replaced is not taken for the copy that the node's record is about."""
+"""A directory that was replaced is not taken for the replica that the node's record is about."""
 
 from __future__ import annotations
 
@@ -31,30 +31,30 @@ def opened(path: Path) -> Iterator[int]:
         os.close(fd)
 
 
-def start(folder: Path, *, holds_copy: bool, path: Path | None = None) -> None:
+def start(folder: Path, *, holds_replica: bool, path: Path | None = None) -> None:
     path = path or folder.parent / "data"
     with opened(path) as fd:
-        check(folder, {str(path): fd}, holds_copy=holds_copy)
+        check(folder, {str(path): fd}, holds_replica=holds_replica)
 
 
 def test_the_same_directory_is_known_again(folder: Path) -> None:
-    start(folder, holds_copy=False)
+    start(folder, holds_replica=False)
     (folder.parent / "data/file").write_text("content")
     os.utime(folder.parent / "data", (1, 1))
-    start(folder, holds_copy=True)
+    start(folder, holds_replica=True)
     moved = (folder.parent / "data").rename(folder.parent / "elsewhere")
-    start(folder, holds_copy=True, path=moved)
+    start(folder, holds_replica=True, path=moved)
 
 
 def test_one_made_anew_is_refused_until_the_node_is_a_new_one(folder: Path) -> None:
-    start(folder, holds_copy=False)
+    start(folder, holds_replica=False)
     (folder.parent / "data").rename(folder.parent / "kept")
     (folder.parent / "data").mkdir()
     for _ in range(2):
         with raises_variant(REPLICA_DIRECTORY_REPLACED):
-            start(folder, holds_copy=True)
-    start(folder, holds_copy=False)
-    start(folder, holds_copy=True)
+            start(folder, holds_replica=True)
+    start(folder, holds_replica=False)
+    start(folder, holds_replica=True)
 
 
 def test_one_at_the_same_inode_is_told_by_its_birth(folder: Path) -> None:
@@ -62,20 +62,20 @@ def test_one_at_the_same_inode_is_told_by_its_birth(folder: Path) -> None:
         seen = identity(fd)
     assert seen.inode == (folder.parent / "data").stat().st_ino
     assert seen.born_ns > 0
-    start(folder, holds_copy=False)
+    start(folder, holds_replica=False)
     text = (folder / FILE).read_text()
     (folder / FILE).write_text(text.replace(str(seen.born_ns), str(seen.born_ns - 1)))
     with raises_variant(REPLICA_DIRECTORY_REPLACED):
-        start(folder, holds_copy=True)
+        start(folder, holds_replica=True)
 
 
 def test_a_node_that_remembers_nothing_yet_begins_to(folder: Path) -> None:
-    start(folder, holds_copy=True)
+    start(folder, holds_replica=True)
     assert (folder / FILE).exists()
-    start(folder, holds_copy=True)
+    start(folder, holds_replica=True)
 
 
 def test_what_cannot_be_read_is_said(folder: Path) -> None:
     (folder / FILE).write_text("[[1]]")
     with raises_variant(IDENTITIES_UNREADABLE, path=folder / FILE):
-        start(folder, holds_copy=True)
+        start(folder, holds_replica=True)

@@ -13,9 +13,9 @@ import pytest
 from farmd.base.clock import boot_ns
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.findings.catalogue.roles import REPLICA_STALE
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
-from farmd.mirror.datapath.covers import BYPASSED, backing
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.guard_mounts import BYPASSED, backing
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.local.absence import note_stop, note_writes_since_stop
 
@@ -62,7 +62,7 @@ def test_the_first_stop_needs_no_room_on_the_disk(tmp_path: Path) -> None:
     assert (file.stat().st_ino, file.stat().st_size) == (reserved.st_ino, reserved.st_size)
 
 
-async def test_the_refusal_of_a_stale_copy_says_how_old_it_is(tmp_path: Path) -> None:
+async def test_the_refusal_of_a_stale_replica_says_how_old_it_is(tmp_path: Path) -> None:
     (place := backing(tmp_path, CONFIG.directories[0]) / "base").mkdir(parents=True)
     for at_s in (3600, 7200):
         (place / str(at_s)).touch()

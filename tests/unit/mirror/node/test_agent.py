@@ -49,7 +49,7 @@ from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.local.child import ChildProcess, SpareChild
 from farmd.mirror.node.local.disk import RECEIVER_FOLDER, RecordFile
 from farmd.mirror.node.local.files import AgentFiles
-from farmd.mirror.node.local.snapshot import CopySnapshot
+from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import Resync, RunningWork, TooManyFindings
 from farmd.mirror.node.status import _findings, _last_failure, _why
@@ -118,7 +118,7 @@ async def test_status_names_a_register_without_room_only_until_there_is_room(tmp
     )
     assert "promote the other node" in str(_last_failure(agent, connected=True) or "")
     with patch("farmd.mirror.protocol.status._newer", return_value="this"):
-        assert "the other node" not in str(_last_failure(agent, connected=True) or ""), "its copy lacks writes"
+        assert "the other node" not in str(_last_failure(agent, connected=True) or ""), "its replica lacks writes"
     with patch.object(nodestatus, "_peer_may_serve", return_value=True):
         assert str(_last_failure(agent, connected=True) or "") == "this node no longer serves"
 
@@ -164,7 +164,7 @@ async def test_a_peer_that_is_back_before_its_loss_is_handled_is_still_known_as_
 
 
 async def test_nothing_of_one_connection_is_taken_for_a_part_of_the_next(tmp_path: Path) -> None:
-    """The model's mutant `LATE_MESSAGES`: a late DONE made a half-synced copy look whole."""
+    """The model's mutant `LATE_MESSAGES`: a late DONE made a half-synced replica look whole."""
     ready, events, old, new = {"core": TargetReady().encode()}, list[MirrorInput](), _Connection(), _Connection()
 
     agent = _agent(tmp_path)
@@ -302,7 +302,7 @@ async def test_what_a_crash_left_of_a_half_made_snapshot_is_removed(tmp_path: Pa
     if is_complete:
         (tmp_path / "snapshot").write_bytes(encode_slot(MirrorRecord(MIRROR, NodeId(1), consistent=True), 0))
 
-    snapshot = CopySnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
+    snapshot = ReplicaSnapshot(tmp_path, replace(CONFIG, directories=(Directory(str(tmp_path / "data")),)))
     snapshot.remove_leftovers()
     assert await snapshot.make(None)
     assert kept.exists() is is_complete
@@ -378,7 +378,7 @@ async def test_a_late_answer_of_the_former_arbiter_promotes_nobody(tmp_path: Pat
 async def test_a_primary_without_clients_lets_its_peer_ask_the_arbiter_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only the way between the servers broke. The peer got the clients, and could not serve: its copy was stale."""
+    """Only the way between the servers broke. The peer got the clients, and could not serve: its replica was stale."""
     monkeypatch.setattr("farmd.mirror.node.arbitration.questions._CLAIM_DELAY_S", 0.2)
     claim = ClaimRegister(Claim(Generation(1, 1), Generation(2, 2), ClaimReason.ALONE), requested=False)
 
@@ -443,7 +443,7 @@ async def test_everything_is_compared_also_if_the_data_path_dies_while_it_is_tol
 async def test_everything_is_compared_after_a_restore_that_fails_half_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(CopySnapshot, "restore", AsyncMock(side_effect=SNAPSHOT_GONE.error(cause="no room")))
+    monkeypatch.setattr(ReplicaSnapshot, "restore", AsyncMock(side_effect=SNAPSHOT_GONE.error(cause="no room")))
 
     agent = _agent(tmp_path)
     (tmp_path / RECEIVER_FOLDER).mkdir()
@@ -476,7 +476,7 @@ async def test_a_node_that_waits_for_a_lost_store_asks_the_new_one(tmp_path: Pat
     assert (agent.config.arbiter, agent.core.phase) == ("file:/new", MirrorPhase.WAITING)
 
 
-async def test_a_mistake_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_path: Path) -> None:
+async def test_an_error_in_mirror_toml_does_not_end_the_watch_over_the_register(tmp_path: Path) -> None:
     (tmp_path / "mirror.toml").write_text("arbiter =")
     agent, arbiter = _agent(tmp_path), AsyncMock()
     arbiter.read.return_value = Register(Generation(1, 7), NodeId(1))
@@ -569,10 +569,10 @@ _UNREADABLE = (_COUNTERS | {"errors": 1}, [Difference(DifferenceKind.UNREADABLE,
 
 
 @pytest.mark.parametrize("ends_by", ["verify", "repair", "resync"])
-async def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
+async def test_both_nodes_show_what_verify_found_until_the_replicas_are_equal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends_by: str
 ) -> None:
-    """Both said only "in sync", and a failover went to the rotten copy."""
+    """Both said only "in sync", and a failover went to the rotten replica."""
     monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "")
 
     primary, secondary = _agent(tmp_path), _agent(tmp_path)
@@ -594,7 +594,7 @@ async def test_both_nodes_show_what_verify_found_until_the_copies_are_equal(
     (memo := tmp_path / RECEIVER_FOLDER / "checksum").touch()
     await verify(_DIFFERS)
     assert not memo.exists()
-    assert "cannot know which copy is right: save both versions of these files outside" in shown()
+    assert "cannot know which replica is right: save both versions of these files outside" in shown()
     primary.failure = secondary.failure = ARBITER_FAILED(cause="it failed")
     assert shown(in_sync=False) == "it failed. Also, the last verify found 1 difference"
     primary.failure = secondary.failure = None
@@ -751,11 +751,11 @@ async def test_the_kernel_probes_the_idle_connection_of_a_resync() -> None:
                 assert sock.getsockopt(socket.IPPROTO_TCP, option) == CONFIG.peer_timeout_s
 
 
-async def test_a_secondary_goes_on_watching_its_covers_after_an_error(
+async def test_a_secondary_goes_on_watching_its_guard_mounts_after_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks = Mock(side_effect=[OSError(errno.EMFILE, "too many"), asyncio.CancelledError()])
-    monkeypatch.setattr("farmd.mirror.datapath.covers.renew_writable_covers", looks)
+    monkeypatch.setattr("farmd.mirror.datapath.guard_mounts.renew_writable_guard_mounts", looks)
     monkeypatch.setattr("farmd.mirror.node.agent._WATCH_S", 0)
 
     with pytest.raises(asyncio.CancelledError):
@@ -845,7 +845,7 @@ async def test_an_unmount_by_force_warns_without_names_if_the_search_takes_long(
     assert "programs may still use" in agent.events[-1]["text"]
 
 
-async def test_giving_up_a_copy_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
+async def test_giving_up_a_replica_that_went_on_alone_warns_while_the_peer_is_off(tmp_path: Path) -> None:
     agent = _agent(tmp_path)
     agent.core._state.record = replace(agent.core.record, consistent=True, peer_stale=True)
     assert "may have been the NEWER one" in AgentCalls(agent)._warning_of_giving_up()

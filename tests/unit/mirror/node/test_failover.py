@@ -96,7 +96,7 @@ def test_a_primary_that_promised_more_does_not_hinder_a_promotion() -> None:
     assert "node 2 has ack async" in one.failover.why_unready()
 
 
-def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_check_that_fails_does_not_make_an_unwritable_replica_look_good(monkeypatch: pytest.MonkeyPatch) -> None:
     one, two = _pair()
     two.hanging_disk = two.receiver_hang = ""
     monkeypatch.setattr(
@@ -104,7 +104,7 @@ def test_a_check_that_fails_does_not_make_an_unwritable_copy_look_good(monkeypat
     )
     two.failover.notify_peer()
     two.failover.notify_peer()
-    assert one.failover.is_peer_copy_unwritable
+    assert one.failover.is_peer_replica_unwritable
 
 
 def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> None:

@@ -215,7 +215,7 @@ def test_the_operators_register_moves_by_an_order_and_follows_the_data(tmp_path:
     assert asyncio.run(arbiter.read()).generation == G2, "a register never falls"
     arbiter.note_own_generation(BLANK)
     arbiter.note_own_generation(G1)
-    assert asyncio.run(arbiter.read()).generation == G1, "but with a copy that is given up"
+    assert asyncio.run(arbiter.read()).generation == G1, "but with a replica that is given up"
 
 
 def test_the_operators_register_outlasts_a_file_without_slots_and_a_file_that_cannot_be_made(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from farmd.base import programs
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig
-from farmd.mirror.datapath import covers
+from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.node import __main__ as program
 from farmd.mirror.node.monitors import shutdown
 
@@ -62,7 +62,7 @@ async def test_only_a_primary_without_a_module_waits_for_other_services(
 async def test_only_a_modules_mirror_offers_the_orders_of_a_module(tmp_path: Path, has_module: bool) -> None:
     agent = _agent(tmp_path, has_module=has_module, serves=False)
     await program._stop_by_signal(agent)
-    for text in (agent.publish_event.call_args.args[0].text, covers._notice(agent.config, agent.folder)):
+    for text in (agent.publish_event.call_args.args[0].text, guard_mounts._notice(agent.config, agent.folder)):
         offers_mirror = "`farmctl mirror " in text or "`farmctl promote " in text
         assert ("`farmctl module " in text, offers_mirror) == (has_module, not has_module)
 

@@ -134,7 +134,7 @@ def test_a_promotion_tells_where_its_time_went() -> None:
 
     told = took.last
     took.begin(order)
-    took.end(order, Refused("promote", "this copy is stale", "Promote the other"))
+    took.end(order, Refused("promote", "this replica is stale", "Promote the other"))
     took.begin(order)
     took.end(order, None)  # The node is primary already.
     assert took.last == told

@@ -58,7 +58,6 @@ from farmd.mirror.protocol.events import (
     ChangedToOperator,
     CheckpointEnded,
     ClaimAnswered,
-    CopyTouched,
     DiskFailed,
     DiskHangs,
     DiskSpace,
@@ -71,6 +70,7 @@ from farmd.mirror.protocol.events import (
     PeerUnwritable,
     Recovered,
     RegisterRead,
+    ReplicaTouched,
     Requested,
     ResyncSent,
     ServingEnded,
@@ -190,7 +190,7 @@ def test_a_promoted_node_inherits_before_it_serves() -> None:
     assert node.record.bases == {G1}
 
 
-def test_a_stale_copy_is_refused_and_the_text_says_what_would_be_lost() -> None:
+def test_a_stale_replica_is_refused_and_the_text_says_what_would_be_lost() -> None:
     node = _node()
     claim = _claim(node.handle(0, Requested(Promote())))
     commands = node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO, 2))))
@@ -199,7 +199,7 @@ def test_a_stale_copy_is_refused_and_the_text_says_what_would_be_lost() -> None:
     assert (node.phase, node.record.claim) == (MirrorPhase.WAITING, None)
 
 
-def test_a_copy_newer_than_the_arbiter_is_refused_as_such() -> None:
+def test_a_replica_newer_than_the_arbiter_is_refused_as_such() -> None:
     node = _node(replace(RECORD, generation=OTHER))
     claim = _claim(node.handle(0, Requested(Promote())))
 
@@ -218,7 +218,7 @@ def test_a_register_in_a_new_store_is_no_damaged_one() -> None:
 @pytest.mark.parametrize(
     ("record", "kind"), [(replace(RECORD, consistent=False), REPLICA_HALF_SYNCED), (None, REPLICA_IS_NEW)]
 )
-def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(
+def test_a_replica_that_is_not_whole_is_refused_without_asking_the_arbiter(
     record: MirrorRecord | None, kind: FindingKind
 ) -> None:
     commands = _node(record).handle(0, Requested(Promote()))
@@ -227,7 +227,7 @@ def test_a_copy_that_is_not_whole_is_refused_without_asking_the_arbiter(
     assert ClaimRegister not in _kinds(commands)
 
 
-def test_a_half_synced_copy_names_its_connected_peer_as_the_one_to_promote() -> None:
+def test_a_half_synced_replica_names_its_connected_peer_as_the_one_to_promote() -> None:
     """No resync begins while nobody is primary, so waiting for one would not help."""
     node = _node(replace(RECORD, consistent=False))
     node.handle(0, PeerConnected(1))
@@ -237,7 +237,9 @@ def test_a_half_synced_copy_names_its_connected_peer_as_the_one_to_promote() -> 
 
 
 @pytest.mark.parametrize("is_newer", [False, True])
-def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_half_synced_too(is_newer: bool) -> None:
+def test_a_half_synced_replica_does_not_advise_to_start_a_connected_peer_that_is_half_synced_too(
+    is_newer: bool,
+) -> None:
     node, peer = _node(replace(RECORD, consistent=False)), replace(PEER, consistent=False)
     if is_newer:
         later = replace(PEER.history[-1], generation=Generation(9, 9))
@@ -250,7 +252,7 @@ def test_a_half_synced_copy_does_not_advise_to_start_a_connected_peer_that_is_ha
     assert refusal.endswith("--accept inconsistent")
 
 
-def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None:
+def test_a_half_synced_replica_is_promoted_only_by_the_word_that_names_it() -> None:
     record = replace(RECORD, consistent=False)
 
     _assert_refused(
@@ -261,7 +263,7 @@ def test_a_half_synced_copy_is_promoted_only_by_the_word_that_names_it() -> None
     assert _claim(_node(record).handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
-def test_a_half_synced_copy_does_not_take_a_peer_that_is_not_connected_for_stopped() -> None:
+def test_a_half_synced_replica_does_not_take_a_peer_that_is_not_connected_for_stopped() -> None:
     node = _node()
     node.handle(0, DiskFailed("Input/output error"))
 
@@ -303,7 +305,7 @@ def test_without_a_third_machine_a_node_is_promoted_only_if_it_knows_what_the_pe
     )
 
 
-def test_a_primary_whose_peer_gave_its_copy_up_has_the_register_whatever_that_holds() -> None:
+def test_a_primary_whose_peer_gave_its_replica_up_has_the_register_whatever_that_holds() -> None:
     """It may hold the generation that was given up, and this node could not go on alone later."""
     node = _primary()
     node.handle(0, PeerConnected(1))
@@ -318,7 +320,7 @@ def test_a_primary_whose_peer_gave_its_copy_up_has_the_register_whatever_that_ho
     assert (node.phase, node.record.generation) == (MirrorPhase.PRIMARY, claim.new)
 
 
-def test_a_late_denial_of_a_claim_that_a_given_up_copy_made_necessary_does_not_end_a_primary() -> None:
+def test_a_late_denial_of_a_claim_that_a_given_up_replica_made_necessary_does_not_end_a_primary() -> None:
     """Both nodes share the register. The arbiter answers only when the resync has ended."""
     node = _primary()
     node.handle(0, PeerConnected(1))
@@ -414,7 +416,7 @@ def test_a_primary_whose_disk_hangs_for_long_hands_over_only_to_a_peer_in_sync()
     assert StopServing not in _kinds(alone.handle(0, DiskHangs("it hangs", is_overdue=True)))
 
 
-def test_a_copy_is_neither_promoted_nor_overwritten_while_its_old_data_path_waits_for_the_disk() -> None:
+def test_a_replica_is_neither_promoted_nor_overwritten_while_its_old_data_path_waits_for_the_disk() -> None:
     node = _synced()
     node.handle(0, DiskHangs("it hangs", is_overdue=True))
     _assert_refused(node.handle(0, Requested(Promote(Accept.INCONSISTENT))), PROMOTION_DISK_HANGS)
@@ -464,16 +466,16 @@ def test_a_node_whose_disk_hangs_does_not_advise_to_promote_a_stale_peer() -> No
             assert ("promote node 2" in text) != is_stale
 
 
-def test_a_node_whose_own_copy_was_touched_says_what_each_promotion_does() -> None:
+def test_a_node_whose_own_replica_was_touched_says_what_each_promotion_does() -> None:
     node = _node()
-    for event in (CopyTouched("/data"), PeerConnected(1), PeerSaid(1, PEER)):
+    for event in (ReplicaTouched("/data"), PeerConnected(1), PeerSaid(1, PEER)):
         node.handle(0, event)
     assert "Promote this node to keep what they wrote, or node 2 to discard it" in node.status().why
     node.handle(0, PeerSaid(1, replace(PEER, touched=True)))
-    assert "in both copies without the mirror. Find out where" in node.status().why
+    assert "in both replicas without the mirror. Find out where" in node.status().why
 
 
-def test_a_newer_node_warns_that_its_promotion_discards_what_programs_wrote_to_the_stale_copy() -> None:
+def test_a_newer_node_warns_that_its_promotion_discards_what_programs_wrote_to_the_stale_replica() -> None:
     node = _node(replace(RECORD, generation=G2, history=(_era(G1), _era(G2))))
     for event in (PeerConnected(1), PeerSaid(1, replace(PEER, touched=True))):
         node.handle(0, event)
@@ -483,7 +485,7 @@ def test_a_newer_node_warns_that_its_promotion_discards_what_programs_wrote_to_t
 def _beside(peer: Hello, record: MirrorRecord = RECORD, *, is_touched: bool = False) -> MirrorCore:
     node = _node(record)
     if is_touched:
-        node.handle(0, CopyTouched("/data"))
+        node.handle(0, ReplicaTouched("/data"))
     for event in (PeerConnected(1), PeerSaid(1, peer)):
         node.handle(0, event)
     return node
@@ -493,16 +495,18 @@ NEWER = replace(RECORD, generation=G2, history=(_era(G1), _era(G2)))
 
 
 def test_status_offers_to_discard_what_programs_wrote_only_if_the_peer_lacks_nothing_else() -> None:
-    assert _beside(PEER, NEWER, is_touched=True).status().why.endswith("Promote this node: its copy is the newer one")
+    assert (
+        _beside(PEER, NEWER, is_touched=True).status().why.endswith("Promote this node: its replica is the newer one")
+    )
     stale = _beside(replace(PEER, generation=G2, history=NEWER.history), is_touched=True)
     assert "Promoting node 2 discards what programs wrote on this node" in stale.status().why
 
 
 @pytest.mark.parametrize(
     ("record", "is_touched", "step"),
-    [(RECORD, False, "Promote node 2 to keep"), (RECORD, True, "Find out where"), (NEWER, True, "save that copy")],
+    [(RECORD, False, "Promote node 2 to keep"), (RECORD, True, "Find out where"), (NEWER, True, "save that replica")],
 )
-def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_copy(
+def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_replica(
     record: MirrorRecord, is_touched: bool, step: str
 ) -> None:
     node = _beside(replace(PEER, touched=True), record, is_touched=is_touched)
@@ -513,13 +517,13 @@ def test_a_person_must_accept_the_loss_of_what_programs_wrote_to_the_peers_copy(
 
 
 @pytest.mark.parametrize("last", [ONE, TWO])
-def test_beside_a_touched_copy_a_module_starts_by_itself_only_on_its_last_primary(last: NodeId) -> None:
+def test_beside_a_touched_replica_a_module_starts_by_itself_only_on_its_last_primary(last: NodeId) -> None:
     history = (_era(G1, last),)
     node = _beside(replace(PEER, touched=True, history=history), replace(RECORD, history=history))
     assert (ClaimRegister in _kinds(node.handle(0, Requested(Promote(by_person=False))))) == (last == ONE)
 
 
-def test_a_secondary_that_was_uncovered_does_not_keep_the_only_consistent_copy_from_serving() -> None:
+def test_a_secondary_that_was_unguarded_does_not_keep_the_only_consistent_copy_from_serving() -> None:
     node = _beside(replace(PEER, touched=True, consistent=False))
     assert ClaimRegister in _kinds(node.handle(0, Requested(Promote())))
 
@@ -535,8 +539,8 @@ def _resyncs(commands: list[MirrorCommand]) -> bool:
     return BecomeTarget in _said(commands)
 
 
-def test_a_full_copy_is_overwritten_when_there_is_room_again_on_a_primary_that_was_full_itself() -> None:
-    """With more room here than there, the resync would overwrite half of a consistent copy, and never end."""
+def test_a_full_replica_is_overwritten_when_there_is_room_again_on_a_primary_that_was_full_itself() -> None:
+    """With more room here than there, the resync would overwrite half of a consistent replica, and never end."""
     for here_too in (True, False):
         node = _synced()
         node.handle(0, DiskSpace(here_too))
@@ -626,7 +630,7 @@ def test_a_lone_primary_steps_down_if_the_register_names_its_peer(later: int, ho
     assert (StopServing not in _kinds(commands), node.phase is MirrorPhase.PRIMARY) == (stays, stays)
 
 
-def test_a_primary_leaves_no_register_behind_that_names_its_peers_copy() -> None:
+def test_a_primary_leaves_no_register_behind_that_names_its_peers_replica() -> None:
     node = _synced()
     old = node.record.generation
     assert _said(node.handle(0, ChangedToOperator(old))) == [Done]
@@ -687,7 +691,7 @@ def test_who_is_to_resign_at_the_end_of_a_resync_waits_for_the_peers_answer(orde
     assert RequestDone(order) in commands
 
 
-def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_copy_would_be_refused_as_stale() -> None:
+def test_a_stop_waits_for_an_open_claim_or_the_peers_equal_replica_would_be_refused_as_stale() -> None:
     node = _synced()
     claim = _claim(node.handle(0, PeerLost(1)))
     node.handle(0, PeerSaid(2, Consistent(_all_sent(node, session=2).record.generation)))
@@ -807,13 +811,13 @@ def test_a_split_brain_is_shown_with_both_histories_and_touches_nothing() -> Non
     _assert_refused(node.handle(0, Requested(ResyncRequest())), REPLICAS_DIVERGED)
 
 
-def test_with_the_operators_arbiter_a_copy_that_heard_of_newer_writes_is_not_promoted_unasked() -> None:
+def test_with_the_operators_arbiter_a_replica_that_heard_of_newer_writes_is_not_promoted_unasked() -> None:
     """Its disk was full, so the primary went on alone, and died later."""
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, primary=True)))
     node.handle(0, PeerSaid(1, replace(PEER, primary=True, generation=G2, history=(_era(G1), _era(G2)))))
-    assert "node 2 is primary and goes on without this copy" in node.status().why
+    assert "node 2 is primary and goes on without this replica" in node.status().why
     node.handle(0, PeerLost(1))
 
     _assert_refused(node.handle(0, Requested(Promote())), REPLICA_STALE)
@@ -837,7 +841,7 @@ def test_a_mirror_begins_anew_although_the_register_names_one_that_was_removed()
 
 @pytest.mark.parametrize("is_whole", [True, False])
 def test_a_new_disk_is_not_the_first_content_beside_a_peer_that_has_the_data(is_whole: bool) -> None:
-    """Else the empty copy overwrites a peer that is half-synced, and makes a split brain with one that is whole."""
+    """Else the empty replica overwrites a peer that is half-synced, and makes a split brain with one that is whole."""
     node = _node(None)
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, consistent=is_whole)))
@@ -855,22 +859,22 @@ def test_the_side_given_up_becomes_a_blank_target() -> None:
     node.handle(0, Requested(GiveUp()))
 
     assert (node.record.generation, node.record.consistent, node.record.history) == (BLANK, False, ())
-    assert "would discard the copy that serves" in _refusal(_primary().handle(0, Requested(GiveUp())))
+    assert "would discard the replica that serves" in _refusal(_primary().handle(0, Requested(GiveUp())))
 
 
-def test_two_copies_that_were_given_up_are_not_called_empty() -> None:
+def test_two_replicas_that_were_given_up_are_not_called_empty() -> None:
     node = _node()
     node.handle(0, Requested(GiveUp()))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=BLANK, history=(), consistent=False)))
 
     assert node.status().why == (
-        "this copy is new or was given up, so its files do not count; nor do those of node 2: "
+        "this replica is new or was given up, so its files do not count; nor do those of node 2: "
         "promote the node with the right files with --accept first"
     )
 
 
-def test_a_copy_that_follows_the_primary_is_not_told_to_demote_before_it_is_given_up() -> None:
+def test_a_replica_that_follows_the_primary_is_not_told_to_demote_before_it_is_given_up() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, primary=True)))
@@ -1009,7 +1013,7 @@ def test_a_primary_tells_of_a_slow_peer_and_keeps_it() -> None:
     assert node.status().peer_sync is PeerSync.SYNCED
 
 
-def test_the_newer_copy_is_the_one_that_is_up_to_date_in_the_later_generation() -> None:
+def test_the_newer_replica_is_the_one_that_is_up_to_date_in_the_later_generation() -> None:
     assert [newer(G2, G1), newer(G1, G2), newer(G1, G1)] == ["this", "peer", "neither"]
     assert [newer(G1, None), newer(None, G1), newer(None, None)] == ["this", "peer", "neither"]
 
@@ -1031,7 +1035,7 @@ GIVEN_UP = replace(AHEAD, generation=BLANK, history=(), consistent=False)
 
 
 @pytest.mark.parametrize("consistent", [True, False])
-def test_a_restored_node_is_refused_until_the_newer_copy_is_given_up(consistent: bool) -> None:
+def test_a_restored_node_is_refused_until_the_newer_replica_is_given_up(consistent: bool) -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(AHEAD, consistent=consistent)))
@@ -1081,46 +1085,46 @@ def test_a_new_data_path_may_not_forget_by_the_number_of_the_old_one() -> None:
     assert MayForget not in _kinds(commands)
 
 
-def test_a_target_that_is_uncovered_during_its_last_flush_stays_half_synced() -> None:
+def test_a_target_that_is_unguarded_during_its_last_flush_stays_half_synced() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     for message in (replace(PEER, primary=True), BecomeTarget(G1, Plan.LOG, G1), Done(G1, PEER.history)):
         node.handle(0, PeerSaid(1, message))
-    node.handle(0, CopyTouched("/srv/db"))
+    node.handle(0, ReplicaTouched("/srv/db"))
 
     assert ClearActivityLog not in _kinds(node.handle(0, Flushed(1)))
     assert not node.record.consistent
 
 
-def test_an_uncovered_copy_is_not_just_blamed_on_a_resync() -> None:
+def test_an_unguarded_replica_is_not_just_blamed_on_a_resync() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     for message in (replace(PEER, primary=True), BecomeTarget(G1, Plan.LOG, G1), Done(G1, PEER.history)):
         node.handle(0, PeerSaid(1, message))
     node.handle(0, Flushed(1))  # This clears the activity log, maybe after the agent has marked everything there.
-    assert MarkEverything() in node.handle(0, CopyTouched("/srv/db"))
+    assert MarkEverything() in node.handle(0, ReplicaTouched("/srv/db"))
     node.handle(0, PeerLost(1))
 
     for each in (node, _node(node.record)):  # the second: after a restart
-        assert "uncovered" in each.status().why
-        assert "uncovered" in _refusal(each.handle(0, Requested(Promote())))
+        assert "unguarded" in each.status().why
+        assert "unguarded" in _refusal(each.handle(0, Requested(Promote())))
 
 
 @pytest.mark.parametrize("newer", [AHEAD, replace(PEER, generation=G2, history=(_era(G1), _era(G2)))])
-def test_a_node_that_has_seen_a_newer_copy_still_refuses_when_that_has_gone(newer: Hello) -> None:
+def test_a_node_that_has_seen_a_newer_replica_still_refuses_when_that_has_gone(newer: Hello) -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     for event in (PeerConnected(1), PeerSaid(1, PEER), PeerSaid(1, newer)):
         node.handle(0, event)
     assert "promote node 2" in node.status().why.lower()
 
     node.handle(0, PeerLost(1))
-    assert "this copy is stale" in node.status().why
+    assert "this replica is stale" in node.status().why
     assert "Start node 2" in _refusal(node.handle(0, Requested(Promote())))
     assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
 @pytest.mark.parametrize(("generations", "newer"), [((G1, G2), None), ((G1,), "this")])
-def test_a_stale_copy_is_not_said_to_have_all_data_beside_a_newer_half_synced_one(
+def test_a_stale_replica_is_not_said_to_have_all_data_beside_a_newer_half_synced_one(
     generations: tuple[Generation, ...], newer: str | None
 ) -> None:
     node, history = _node(), tuple(map(_era, generations))
@@ -1154,7 +1158,7 @@ def test_status_says_to_look_at_the_files_of_a_blank_peer_that_was_primary_last(
         (TWO, 0, Promote(), False),
         (TWO, 0, Promote(Accept.STALE), True),
         (TWO, 0, Promote(by_person=False), True),
-        (TWO, 1, Promote(), False),  # A person has given that copy up, perhaps by mistake.
+        (TWO, 1, Promote(), False),  # A person has given that replica up, perhaps by mistake.
         (ONE, 0, Promote(), True),
     ],
 )
@@ -1182,7 +1186,7 @@ def test_a_node_does_not_call_a_connected_peer_unheard_that_was_set_up_anew() ->
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, GIVEN_UP))
     text = _refusal(node.handle(0, Requested(Promote())))
-    # Its disk may be empty. Whoever gives this copy up then has no data left.
+    # Its disk may be empty. Whoever gives this replica up then has no data left.
     steps = (
         "set up from scratch",
         "First look at the files of node 2",
@@ -1214,14 +1218,14 @@ def test_a_node_does_not_say_who_is_primary_before_its_peers_hello() -> None:
     assert node.status().why == "node 2 is connected, but has not said yet whether it is primary"
 
 
-def test_a_half_synced_copy_says_that_a_peer_that_gave_up_may_have_whole_files() -> None:
+def test_a_half_synced_replica_says_that_a_peer_that_gave_up_may_have_whole_files() -> None:
     node = _beside(replace(PEER, generation=BLANK, consistent=False, history=()), replace(RECORD, consistent=False))
     assert "may still have whole files" in node.status().why
     assert "may still have whole files" in _refusal(node.handle(0, Requested(Promote())))
 
 
 @pytest.mark.parametrize("accept", [Accept.NOTHING, Accept.FIRST, Accept.STALE])
-def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(accept: Accept) -> None:
+def test_a_replica_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(accept: Accept) -> None:
     node = _node(replace(RECORD, consistent=False))
     for _ in range(2):
         node.handle(0, Requested(GiveUp()))
@@ -1236,14 +1240,14 @@ def test_a_copy_that_was_given_up_half_synced_is_promoted_only_as_inconsistent(a
     assert _claim(node.handle(0, Requested(Promote(Accept.INCONSISTENT)))).forced
 
 
-def test_a_copy_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -> None:
+def test_a_replica_that_has_become_whole_again_is_not_mixed_when_it_is_given_up() -> None:
     node = _node(replace(RECORD, gave_up_mixed=True))
     node.handle(0, Requested(GiveUp()))
 
     assert not node.record.is_mixed
 
 
-def test_a_blank_copy_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusals_say() -> None:
+def test_a_blank_replica_whose_peer_is_lost_for_good_is_promoted_by_what_the_refusals_say() -> None:
     node = _node(None)
     assert _error(node.handle(0, Requested(Promote(Accept.STALE)))).accept == "first"
     claim = _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
@@ -1262,7 +1266,7 @@ def test_a_hello_of_the_newer_peer_does_not_end_a_promotion_that_accepts_the_los
     assert _claim(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register(G2, TWO))))).forced
 
 
-def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
+def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_replica() -> None:
     node = _node()
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)))))
@@ -1271,7 +1275,7 @@ def test_a_new_arbiter_does_not_hide_that_the_peer_has_the_newer_copy() -> None:
     _assert_refused(node.handle(0, ClaimAnswered(claim, RegisterAnswer(False, Register()))), REPLICA_STALE)
 
 
-def test_a_blank_and_a_half_synced_copy_both_say_first_how_to_keep_the_whole_files() -> None:
+def test_a_blank_and_a_half_synced_replica_both_say_first_how_to_keep_the_whole_files() -> None:
     mixed = _beside(GIVEN_UP, replace(RECORD, consistent=False))
     blank = _beside(replace(GIVEN_UP, generation=G1), MirrorRecord(RECORD.mirror, RECORD.node))
     for node, step in ((mixed, "on this node, and promote node 2"), (blank, "on node 2, and promote this node")):
@@ -1289,7 +1293,7 @@ def test_status_never_advises_the_mixture_if_there_is_a_snapshot(peer: Hello) ->
 
 
 @pytest.mark.parametrize(("first", "is_split"), [(G1, False), (G2, True)])
-def test_a_first_content_does_not_overwrite_a_half_synced_copy_of_another(first: Generation, is_split: bool) -> None:
+def test_a_first_content_does_not_overwrite_a_half_synced_replica_of_another(first: Generation, is_split: bool) -> None:
     begun = replace(PEER, primary=True, generation=first, history=(replace(_era(first, TWO), cause=Cause.FIRST),))
     assert _beside(begun, replace(RECORD, consistent=False, history=(_era(G1, ONE),))).status().split_brain == is_split
 

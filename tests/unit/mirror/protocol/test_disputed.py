@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 
 from farmd.mirror.protocol.events import (
-    CopiesDisputed,
     DiskSpace,
     MirrorInput,
     PeerConnected,
     PeerLost,
     PeerSaid,
+    ReplicasDisputed,
     Requested,
 )
 from farmd.mirror.protocol.messages import BecomeTarget
@@ -21,7 +21,7 @@ from farmd.mirror.protocol.requests import ResyncRequest
 from farmd.model.generation import BLANK, Generation
 from tests.unit.mirror.protocol.test_core import PEER, _primary, _said, _synced
 
-FOUND = CopiesDisputed(True)
+FOUND = ReplicasDisputed(True)
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ FOUND = CopiesDisputed(True)
         ((Requested(ResyncRequest()), FOUND), False),
         ((FOUND, Requested(ResyncRequest(by_person=False))), False),
         ((FOUND, Requested(ResyncRequest())), True),
-        ((FOUND, CopiesDisputed(False)), True),
+        ((FOUND, ReplicasDisputed(False)), True),
     ],
 )
 def test_only_a_person_who_orders_it_after_the_finding_resyncs(events: tuple[MirrorInput, ...], begins: bool) -> None:
@@ -44,7 +44,7 @@ def test_only_a_person_who_orders_it_after_the_finding_resyncs(events: tuple[Mir
 
 
 @pytest.mark.parametrize("generation", [BLANK, Generation(0, 7)], ids=["blank", "half overwritten by an order"])
-def test_a_copy_that_was_given_up_is_filled(generation: Generation) -> None:
+def test_a_replica_that_was_given_up_is_filled(generation: Generation) -> None:
     node = _primary()
     for event in (FOUND, PeerConnected(1)):
         node.handle(0, event)

@@ -51,7 +51,7 @@ FAILED = DiskFailed("Input/output error")
 NEW_PEER = replace(PEER, generation=BLANK, history=(), consistent=False)
 
 
-def test_a_stale_copy_does_not_overwrite_a_newer_one_whose_disk_failed_unless_the_loss_is_accepted() -> None:
+def test_a_stale_replica_does_not_overwrite_a_newer_one_whose_disk_failed_unless_the_loss_is_accepted() -> None:
     node = _node(settings=replace(SETTINGS, by_operator=True))
     node.handle(0, PeerConnected(1))
     node.handle(0, PeerSaid(1, replace(PEER, generation=G2, history=(_era(G1), _era(G2, TWO)), consistent=False)))
@@ -63,7 +63,7 @@ def test_a_stale_copy_does_not_overwrite_a_newer_one_whose_disk_failed_unless_th
     assert _claim(node.handle(0, Requested(Promote(Accept.STALE))))
 
 
-def test_a_copy_whose_disk_failed_while_it_served_alone_says_that_only_it_has_the_last_writes() -> None:
+def test_a_replica_whose_disk_failed_while_it_served_alone_says_that_only_it_has_the_last_writes() -> None:
     node = _primary()
     for event in (FAILED, Requested(Stop()), ServingEnded(), Flushed(1)):
         node.handle(0, event)
@@ -88,7 +88,7 @@ def test_a_disk_that_fails_during_a_promotion_ends_it_unless_a_mixture_was_accep
         assert _claim(node.handle(0, Requested(Promote(Accept.INCONSISTENT)))) == claim
 
 
-def test_a_forced_claim_does_not_make_a_copy_consistent_whose_disk_failed_meanwhile() -> None:
+def test_a_forced_claim_does_not_make_a_replica_consistent_whose_disk_failed_meanwhile() -> None:
     node, register = _node(), Register(G2, TWO, 2)
     claim = _claim(node.handle(0, Requested(Promote(Accept.STALE))))
     forced = _claim(node.handle(0, ClaimAnswered(claim, decide(register, claim, ONE))))
@@ -98,7 +98,7 @@ def test_a_forced_claim_does_not_make_a_copy_consistent_whose_disk_failed_meanwh
     assert (node.phase, node.record.half_synced) == (MirrorPhase.WAITING, True)
 
 
-def test_a_copy_that_is_given_up_with_an_open_claim_leaves_no_deadline_in_the_past() -> None:
+def test_a_replica_that_is_given_up_with_an_open_claim_leaves_no_deadline_in_the_past() -> None:
     node = _node(replace(RECORD, claim=Claim(G1, G2, ClaimReason.ALONE)))
     node.handle(0, Requested(GiveUp()))
     node.tick(SETTINGS.claim_retry_ns)
@@ -111,7 +111,7 @@ def _first_claim() -> tuple[MirrorCore, Claim]:
     return node, _claim(node.handle(0, Requested(Promote(Accept.FIRST))))
 
 
-def test_the_first_primary_takes_the_register_back_from_a_half_synced_copy_that_was_promoted_and_given_up() -> None:
+def test_the_first_primary_takes_the_register_back_from_a_half_synced_replica_that_was_promoted_and_given_up() -> None:
     node, first = _first_claim()
     node.handle(0, ClaimAnswered(first, decide(Register(), first, ONE)))
     for event in (PeerConnected(1), PeerSaid(1, NEW_PEER), PeerSaid(1, TargetReady()), PeerLost(1), PeerConnected(2)):

@@ -20,7 +20,7 @@ from tests.sim.storm import CALM_NS, STORM_NS, Outcome
 from tests.sim.world import MS, World
 
 
-class Heirs(Reform):
+class Successors(Reform):
     """See `Reform`; besides, an engine hands over every 150 ms on average."""
 
     def begin(self) -> None:
@@ -36,18 +36,18 @@ class Heirs(Reform):
         name = self._one()
         gap_ns = rng.choice((1, 5, 20, 20, 300, 900)) * MS
         if world.hand_over(name, gap_ns) and rng.random() < 0.2:
-            # The heir never comes: the daemon starts an engine that knows nothing.
+            # The successor never comes: the daemon starts an engine that knows nothing.
             world.at(world.now_ns + rng.randrange(gap_ns), world.boot, name)
 
 
 class Mutant(StrEnum):
     """Which safeguard is missing."""
 
-    NO_PROMISES = "the heir votes without its ancestor's promises"
-    EARLY_COPY = "the ancestor goes on after its handover was written down"
+    NO_PROMISES = "the successor votes without its predecessor's promises"
+    EARLY_COPY = "the predecessor goes on after its handover was written down"
 
 
-_inherit = legacy_module.inherit
+_inherit = legacy_module.import_state
 
 
 def _forgetful(state: State, now_ns: int, handover: Handover) -> None:
@@ -56,7 +56,7 @@ def _forgetful(state: State, now_ns: int, handover: Handover) -> None:
 
 def _early(self: World, name: NodeId, gap_ns: int) -> bool:
     node, host = self._running(name), self.hosts[name]
-    handover = node.bequeath() if node is not None else None
+    handover = node.export_state() if node is not None else None
     if node is None or handover is None:
         return False
     node._state.halted = False
@@ -65,14 +65,14 @@ def _early(self: World, name: NodeId, gap_ns: int) -> bool:
     def end() -> None:
         if host.node is node:
             self.crash(name)
-            self.inherit(host, boots, written)
+            self.import_state(host, boots, written)
 
     self.at(self.now_ns + gap_ns, end)
     return True
 
 
 _PATCHES: dict[Mutant, list[Patch]] = {
-    Mutant.NO_PROMISES: [(core, "inherit", _forgetful)],
+    Mutant.NO_PROMISES: [(core, "import_state", _forgetful)],
     Mutant.EARLY_COPY: [(World, "hand_over", _early)],
 }
 
@@ -84,4 +84,4 @@ def mutated(mutant: Mutant | None) -> AbstractContextManager[None]:
 
 def ride(seed: int) -> Outcome:
     """One seed from formation to healing."""
-    return storm.ride(seed, reform.draw_farm(seed), Heirs)
+    return storm.ride(seed, reform.draw_farm(seed), Successors)

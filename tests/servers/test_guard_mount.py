@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A plain mirror under Debian's PostgreSQL, which starts by itself at boot: it finds the cover, not the copy."""
+"""A plain mirror under Debian's PostgreSQL, which starts by itself at boot: it finds the guard mount, not the
+replica."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file"
 DATA = "/var/lib/postgresql/15/main"
 UNIT = "postgresql@15-main"
 FOUND = "/run/found-by-postgresql"
-# A mirror's agent covers the directory, too. So farmd starts after PostgreSQL here: only farm-cover.service can help.
+# A mirror's agent guards the directory, too. So farmd starts after PostgreSQL here: only farm-cover.service can help.
 WATCH = f"""
 mkdir -p /etc/systemd/system/{UNIT}.service.d; cd /etc/systemd/system/{UNIT}.service.d
 printf '[Unit]\\nBefore=farmd.service\\n' >watch.conf
@@ -54,7 +55,7 @@ def begin_mirror(lab: Lab, directory: str) -> None:
     wait_for(lab, "node1", "farmctl", "mirror", "status", "--check")
 
 
-def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServers, package: Path) -> None:
+def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: MakeServers, package: Path) -> None:
     lab = make_servers(len(PAIR), clients=1, packages=PACKAGES)
     install_on_all(lab, package)
     for node in PAIR:
@@ -63,7 +64,7 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     must(lab, "node1", "systemctl", "start", UNIT)
     psql(lab, "node1", "CREATE TABLE t AS SELECT generate_series(1, 3000) AS n")
     must(lab, "node1", "systemctl", "stop", UNIT)
-    must(lab, "node1", "farmctl", "mirror", "demote", "db")  # So no resync can undo what happens to the copy.
+    must(lab, "node1", "farmctl", "mirror", "demote", "db")  # So no resync can undo what happens to the replica.
     before = must(lab, "node2", "sh", "-ec", LISTING)
     assert "pg_control" in before
     assert must(lab, "node2", "systemctl", "is-enabled", "postgresql") == "enabled\n"
@@ -101,7 +102,7 @@ def test_a_database_that_starts_at_boot_finds_the_cover(make_servers: MakeServer
     assert must(lab, "node2", "findmnt", "-no", "SOURCE", "-T", DATA) == f"farmd-cover[{DATA}]\n"
     must(lab, "node2", "farmctl", "mirror", "start", "db")
     for node in PAIR:
-        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both copies.*Find out where'")
+        wait_for(lab, node, "sh", "-c", "farmctl mirror status | grep 'in both replicas.*Find out where'")
     assert lab.server("node1").run(["farmctl", "mirror", "promote", "db"]).returncode == 8
     must(lab, "node2", "farmctl", "mirror", "promote", "db", "--accept", "stale")
     must(lab, "node2", "systemctl", "start", UNIT)

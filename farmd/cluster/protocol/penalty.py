@@ -1,20 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the burdens of the nodes (`memory.fitness`): who serves a group, and who counts as weight 0 there."""
+"""Compares the penalties of the nodes (`memory.fitness`): who serves a group, and who counts as weight 0 there."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from farmd.cluster.protocol.memory.fitness import FULL_BURDEN, RULE_BURDEN
+from farmd.cluster.protocol.memory.fitness import FULL_PENALTY, RULE_PENALTY
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import GuardClients
-from farmd.cluster.protocol.values.intent import Hindered, ViewIntent
+from farmd.cluster.protocol.values.intent import UnavailableNodes, ViewIntent
 from farmd.cluster.protocol.values.messages import Heartbeat
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
 
 
-def hinder(
+def mark_unavailable(
     state: State, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
 ) -> None:
     """See `Fitness.change`; the filter hears of it, too."""
@@ -23,14 +23,14 @@ def hinder(
 
 
 def told(last: Heartbeat | None) -> tuple[bytes, bytes]:
-    """Hindrances and burdens in a heartbeat."""
-    return (b"", b"") if last is None else (last.hindered, last.burdens)
+    """Unavailability and penalties in a heartbeat."""
+    return (b"", b"") if last is None else (last.unavailable, last.penalties)
 
 
-def _burden(state: State, node: NodeId, group: int) -> int:
+def _penalty(state: State, node: NodeId, group: int) -> int:
     """What `node` said last about `group`."""
-    burdens = state.fitness.burdens if node == state.me else told(state.peers[node].last)[1]
-    return burdens[group] if group < len(burdens) else 0
+    penalties = state.fitness.penalties if node == state.me else told(state.peers[node].last)[1]
+    return penalties[group] if group < len(penalties) else 0
 
 
 def _counts_alike(state: State, node: NodeId) -> bool:
@@ -39,49 +39,54 @@ def _counts_alike(state: State, node: NodeId) -> bool:
     return last is None or last.config_ids[-1:] == (state.view.config_id,)
 
 
-def _burdens(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
-    """The burden of each node. A node that we do not hear or understand keeps the state that the view gives it.
+def _penalties(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
+    """The penalty of each node. A node that we do not hear or understand keeps the state that the view gives it.
 
     Otherwise a voter that hears the node and a voter that does not would replace each other's views forever.
     """
-    before = state.view.hindered[group] if state.view.hindered else frozenset()
+    before = state.view.unavailable[group] if state.view.unavailable else frozenset()
     heard = (node for node in nodes if state.hears(now_ns, node) and _counts_alike(state, node))
-    known = {node: _burden(state, node, group) for node in heard}
-    serves = min((burden - (node in before) for node, burden in known.items()), default=0)
-    return known | {node: FULL_BURDEN if node in before else max(serves, 0) for node in nodes - known.keys()}
+    known = {node: _penalty(state, node, group) for node in heard}
+    serves = min((penalty - (node in before) for node, penalty in known.items()), default=0)
+    return known | {node: FULL_PENALTY if node in before else max(serves, 0) for node in nodes - known.keys()}
 
 
-def hindered(state: State, now_ns: int, members: frozenset[NodeId], view_intent: ViewIntent) -> Hindered:
+def unavailable(state: State, now_ns: int, members: frozenset[NodeId], view_intent: ViewIntent) -> UnavailableNodes:
     """Which nodes should count as weight 0 in the next view.
 
     A group goes to the nodes that lack the fewest of its rules, preferably not recovering ones. A drained node serves
     if it lacks fewer rules than all others (`View.weight`): refusing clients is worse than ignoring a drain. If no node
     can serve any rule of the group, the group stays where it is.
     """
-    if not state.fitness.said and not state.view.hindered:
+    if not state.fitness.said and not state.view.unavailable:
         peers = (state.peers[node].last for node in members if node != state.me)
-        if not any(last.hindered for last in peers if last is not None):
+        if not any(last.unavailable for last in peers if last is not None):
             return ()
     found = []
     for group, table in enumerate(view_intent.weights):
         able = frozenset(node for node in members if table[node])
-        out = state.view.hindered[group] if state.view.hindered else frozenset()
-        found.append(worse_nodes(_burdens(state, now_ns, group, able), view_intent.drained, out))
+        out = state.view.unavailable[group] if state.view.unavailable else frozenset()
+        found.append(worse_nodes(_penalties(state, now_ns, group, able), view_intent.drained, out))
     return tuple(found) if any(found) else ()
 
 
-def worse_nodes(burdens: Mapping[NodeId, int], drained: frozenset[NodeId], out: frozenset[NodeId]) -> frozenset[NodeId]:
-    """`hindered` for one group. `burdens` has the members with a weight; the adopted view hinders those in `out`."""
-    able = frozenset(burdens)
+def worse_nodes(
+    penalties: Mapping[NodeId, int], drained: frozenset[NodeId], out: frozenset[NodeId]
+) -> frozenset[NodeId]:
+    """`unavailable` for one group. `penalties` has the members with a weight; the adopted view marks as unavailable
+    those in `out`."""
+    able = frozenset(penalties)
     serving = able - drained
-    least = min((burdens[node] for node in serving), default=0)
-    if able and (not serving or min(burdens.values()) // RULE_BURDEN < least // RULE_BURDEN):
-        serving, least = able, min(burdens.values())
-    if least == FULL_BURDEN and not serving <= out:
+    least = min((penalties[node] for node in serving), default=0)
+    if able and (not serving or min(penalties.values()) // RULE_PENALTY < least // RULE_PENALTY):
+        serving, least = able, min(penalties.values())
+    if least == FULL_PENALTY and not serving <= out:
         return out & serving
     # A recovering node that already has clients keeps them. Otherwise, when nodes restart in turn, the first node
     # to recover would get all clients.
-    return frozenset(node for node in serving if burdens[node] > least + (node not in out and not least % RULE_BURDEN))
+    return frozenset(
+        node for node in serving if penalties[node] > least + (node not in out and not least % RULE_PENALTY)
+    )
 
 
 def guard(state: State) -> None:
@@ -89,8 +94,10 @@ def guard(state: State) -> None:
     others = state.view.members - state.view.lacking - {state.me}
     groups = set()
     for group, table in enumerate(state.view.weights):
-        least = min((_burden(state, node, group) for node in others if table[node]), default=FULL_BURDEN) // RULE_BURDEN
-        if least < _burden(state, state.me, group) // RULE_BURDEN:
+        least = (
+            min((_penalty(state, node, group) for node in others if table[node]), default=FULL_PENALTY) // RULE_PENALTY
+        )
+        if least < _penalty(state, state.me, group) // RULE_PENALTY:
             groups.add(group)
     relieved = GuardClients(frozenset(groups))
     if relieved != state.relieved and state.is_node:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node's planes of one group, and the two steps of a move: release first, acquire when the view starts."""
+"""One node's bitmaps of one group, and the two steps of a move: release first, acquire when the view starts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from farmd.model.transitions import BEGIN, Transitions
 
 
 class BucketState(Enum):
-    """What the planes say of one bucket. `FRESH` includes `own`, and `BEREFT` includes both."""
+    """What the bitmaps say of one bucket. `FRESH` includes `own`, and `BEREFT` includes both."""
 
     NONE = auto()
     OWN = auto()
@@ -38,11 +38,11 @@ BUCKET_TRANSITIONS: Transitions = {
     (BucketState.BEREFT, BucketState.HELD): "released",
     (BucketState.HELD, BucketState.NONE): "its last connection has ended",
 }
-"""The moves of a bucket. `CLOSED` and `closed_anew` replace all planes of a group, whatever they were."""
+"""The moves of a bucket. `CLOSED` and `closed_anew` replace all bitmaps of a group, whatever they were."""
 
 
 @dataclass(frozen=True, slots=True)
-class Planes:
+class Bitmaps:
     """The bitmaps that the filter reads (see `farmd.model.buckets` for the bit set form).
 
     `own`: this node accepts the bucket's packets. `held`: the bucket moved to another node, but connections may still
@@ -62,40 +62,40 @@ class Planes:
         return self.own | self.held
 
 
-CLOSED = Planes()
+CLOSED = Bitmaps()
 """Accepts nothing."""
 
 
-def release(planes: Planes, share: int) -> Planes:
+def release(bitmaps: Bitmaps, share: int) -> Bitmaps:
     """Close the buckets that are not in `share`, before this node promises the new view. They become `held`."""
-    own = planes.own & share
-    lost = planes.own ^ own  # as `& ~share`, without a negative number, which takes Python far longer
-    return Planes(own=own, held=planes.held | lost, fresh=planes.fresh & own, bereft=planes.bereft & own)
+    own = bitmaps.own & share
+    lost = bitmaps.own ^ own  # as `& ~share`, without a negative number, which takes Python far longer
+    return Bitmaps(own=own, held=bitmaps.held | lost, fresh=bitmaps.fresh & own, bereft=bitmaps.bereft & own)
 
 
-def acquire(planes: Planes, share: int, claimed_elsewhere: int, *, bereft: bool = False) -> Planes:
+def acquire(bitmaps: Bitmaps, share: int, claimed_elsewhere: int, *, bereft: bool = False) -> Bitmaps:
     """Open this node's share of a started view. `claimed_elsewhere`: other live nodes may have connections of these.
 
     `bereft`: so may a node that is dead.
     """
-    held, fresh = planes.held ^ (planes.held & share), share & claimed_elsewhere
-    return Planes(own=share, held=held, fresh=fresh, bereft=fresh if bereft else planes.bereft & fresh)
+    held, fresh = bitmaps.held ^ (bitmaps.held & share), share & claimed_elsewhere
+    return Bitmaps(own=share, held=held, fresh=fresh, bereft=fresh if bereft else bitmaps.bereft & fresh)
 
 
-def closed_anew(used: bool) -> Planes:
-    """The planes of a group whose clients a new configuration hashes into other buckets: the old buckets mean nothing.
+def closed_anew(used: bool) -> Bitmaps:
+    """The bitmaps of a group whose clients a new configuration hashes into other buckets: the old buckets mean nothing.
 
     New clients are refused; connections that have a socket here go on. `used`: there may be such connections, of this
     group or of one whose clients come to it.
     """
-    return Planes(held=ALL_BUCKETS if used else 0)
+    return Bitmaps(held=ALL_BUCKETS if used else 0)
 
 
-def forget_held(planes: Planes, buckets: int) -> Planes:
+def forget_held(bitmaps: Bitmaps, buckets: int) -> Bitmaps:
     """Drop `buckets` from `held`, because none of their connections is left here."""
-    return Planes(own=planes.own, held=planes.held & ~buckets, fresh=planes.fresh, bereft=planes.bereft)
+    return Bitmaps(own=bitmaps.own, held=bitmaps.held & ~buckets, fresh=bitmaps.fresh, bereft=bitmaps.bereft)
 
 
-def settle(planes: Planes) -> Planes:
+def settle(bitmaps: Bitmaps) -> Bitmaps:
     """No other node has connections of our buckets any more. So the stack may reset segments that it does not know."""
-    return Planes(own=planes.own, held=planes.held, fresh=0)
+    return Bitmaps(own=bitmaps.own, held=bitmaps.held, fresh=0)

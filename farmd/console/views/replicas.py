@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The two copies of a mirror, from what the servers that answer say of theirs. Pure."""
+"""The two replicas of a mirror, from what the servers that answer say of theirs. Pure."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from farmd.model.nodes import SILENT
 
 
 @dataclass(frozen=True, slots=True)
-class CopyPair:
-    """Which server has which copy. `reports` has what each server that answers says of its own."""
+class ReplicaPair:
+    """Which server has which replica. `reports` has what each server that answers says of its own."""
 
     name: str
     reports: Mapping[str, Mapping[str, Any]]
@@ -33,28 +33,28 @@ class CopyPair:
     @property
     def primary(self) -> str:
         """The node where programs use the data; empty if there is none. A replaced primary may still claim the role."""
-        claims = [node for node, copy in self.reports.items() if copy["role"] == "primary"]
+        claims = [node for node, replica in self.reports.items() if replica["role"] == "primary"]
         return max(claims, key=lambda node: self.reports[node]["serving"], default="")
 
     @property
     def second(self) -> str:
-        """The server with the other copy."""
+        """The server with the other replica."""
         return next((node for node in self.reports if node != self.primary), self.silent)
 
     @property
     def in_sync(self) -> bool:
-        """Whether the second copy follows the primary. `ack` says how closely."""
+        """Whether the second replica follows the primary. `ack` says how closely."""
         return bool(self.primary) and bool(self.reports[self.primary]["in_sync"])
 
     @property
     def ack(self) -> str:
         """When a write returns: `strict`, `barrier` or `async`. If the servers differ, the one that promises less."""
-        modes = {copy.get("ack") for copy in self.reports.values()}
+        modes = {replica.get("ack") for replica in self.reports.values()}
         return next((mode for mode in ("async", "barrier") if mode in modes), "strict")
 
     @property
     def second_has(self) -> str:
-        """What can be said of a copy that calls itself in sync, such as `has every write`."""
+        """What can be said of a replica that calls itself in sync, such as `has every write`."""
         is_left_behind = not self.in_sync and bool(self.primary or self.away)
         return say(f"state.has_{'async' if is_left_behind else self.ack}")
 
@@ -69,22 +69,24 @@ class CopyPair:
     @property
     def is_new(self) -> bool:
         """Nobody has said yet which server's files count."""
-        return len(self.reports) > 1 and all(copy.get("generation") == "0" for copy in self.reports.values())
+        return len(self.reports) > 1 and all(replica.get("generation") == "0" for replica in self.reports.values())
 
     @property
     def newest_away(self) -> str:
         """The silent server that alone has the newest data; empty if there is none."""
-        roles = {copy["role"] for copy in self.reports.values()}
-        is_old = not any(copy.get("consistent", True) for copy in self.reports.values())
+        roles = {replica["role"] for replica in self.reports.values()}
+        is_old = not any(replica.get("consistent", True) for replica in self.reports.values())
         return self.silent if self.reports and is_old and not roles & {"primary", "secondary"} else ""
 
     @property
     def holder(self) -> str:
-        """The server that is known to have the newest data; empty if none is. A consistent copy may be stale."""
-        if any(copy.get("split") for copy in self.reports.values()):
+        """The server that is known to have the newest data; empty if none is. A consistent replica may be stale."""
+        if any(replica.get("split") for replica in self.reports.values()):
             return ""
-        serving = [node for node, copy in self.reports.items() if copy["role"] == "primary" and copy["serving"]]
-        newest = serving or [node for node, copy in self.reports.items() if copy.get("newer") == "this"]
+        serving = [
+            node for node, replica in self.reports.items() if replica["role"] == "primary" and replica["serving"]
+        ]
+        newest = serving or [node for node, replica in self.reports.items() if replica.get("newer") == "this"]
         return newest[0] if len(newest) == 1 else ""
 
     @property
@@ -94,20 +96,20 @@ class CopyPair:
 
     @property
     def catches_up(self) -> bool:
-        """Whether one copy gets what it lacks from the other one."""
-        return any(copy["role"] == "target" for copy in self.reports.values())
+        """Whether one replica gets what it lacks from the other one."""
+        return any(replica["role"] == "target" for replica in self.reports.values())
 
     @property
     def resync(self) -> Mapping[str, Any] | None:
-        """How the other copy catches up, if it does. Copies that are only compared say the same of themselves."""
+        """How the other replica catches up, if it does. Replicas that are only compared say the same of themselves."""
         if self.in_sync:
             return None
-        found = (copy.get("resync") for copy in self.reports.values())
+        found = (replica.get("resync") for replica in self.reports.values())
         return next((one for one in found if one and "share" in one), None)
 
     @property
     def why(self) -> str:
-        """Why a copy is missing."""
+        """Why a replica is missing."""
         if (resync := self.resync) is not None:
             return progress(resync)
         if self.silent:
@@ -129,19 +131,19 @@ def mirrors(seen: Seen, name: str) -> Iterator[tuple[str, MirrorData]]:
             yield from ((member["name"], one) for one in said.get("mirrors", []) if one["name"] == name)
 
 
-def pair(seen: Seen, name: str) -> CopyPair | None:
+def pair(seen: Seen, name: str) -> ReplicaPair | None:
     """The mirror `name`; None if nobody speaks of one."""
-    reports = {node: cast(Mapping[str, Any], copy) for node, copy in mirrors(seen, name)}
+    reports = {node: cast(Mapping[str, Any], replica) for node, replica in mirrors(seen, name)}
     servers = seen.status.get("pairs", {}).get(name)
     if servers is None:  # Only the two servers of a mirror without a module know each other.
-        peers = (str(copy.get("peer", {}).get("address", "")) for copy in reports.values())
+        peers = (str(replica.get("peer", {}).get("address", "")) for replica in reports.values())
         places = {peer.rpartition(":")[0].strip("[]") for peer in peers}
         servers = [one["name"] for one in seen.nodes if one["name"] in reports or one.get("address") in places]
     away = (one["name"] for one in seen.nodes if one["state"] in SILENT and one["name"] in servers)
-    return CopyPair(name, reports, tuple(servers), tuple(away)) if servers else None
+    return ReplicaPair(name, reports, tuple(servers), tuple(away)) if servers else None
 
 
-def pairs(seen: Seen) -> list[CopyPair]:
+def pairs(seen: Seen) -> list[ReplicaPair]:
     """All mirrors of the cluster, by name."""
     reported = {one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}
     names = sorted(reported.union(seen.status.get("pairs", ())))

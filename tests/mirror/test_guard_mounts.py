@@ -17,13 +17,13 @@ from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, STARTED_WITH, Directory, MirrorConfig, as_text, save
 from farmd.daemon.api.backend import ServerBackend
 from farmd.install import layout
-from farmd.mirror.datapath import covers
-from farmd.mirror.datapath.copy_state import MUST_COMPARE_ALL
-from farmd.mirror.datapath.covers import NOTICE, cover, is_covered, own_mounts
-from farmd.mirror.datapath.directories import UNWATCHED, cover_all, flag_uncovered_copies
+from farmd.mirror.datapath import guard_mounts
+from farmd.mirror.datapath.directories import UNWATCHED, flag_unguarded_replicas, guard_all
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.guard_mounts import NOTICE, guard, is_guarded, own_mounts
 from farmd.mirror.datapath.kernel_mounts import is_ours, layers
 from farmd.mirror.datapath.removal import remove
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId
@@ -36,16 +36,16 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(10, group="variants")
 
 
-def _cover(node: MirrorNode, code: int = 0) -> str:
+def _guard(node: MirrorNode, code: int = 0) -> str:
     """`farmctl mirror cover`, which needs no farmd."""
     done = forkserver.run("farmd.cli", "mirror", "cover", "--state", str(node.state), timeout_s=120)
     assert done.returncode == code, done.stderr
     return done.stderr
 
 
-def _below(place: Path, words: str, uncover: str = "umount {}") -> subprocess.Popen[bytes]:
-    """A shell that takes the cover off `place`, and then works there. An agent would cover it again."""
-    return subprocess.Popen(["sh", "-c", f"{uncover.format(place)}; cd {place}; {words}"])
+def _below(place: Path, words: str, unguard: str = "umount {}") -> subprocess.Popen[bytes]:
+    """A shell that takes the guard mount off `place`, and then works there. An agent would guard it again."""
+    return subprocess.Popen(["sh", "-c", f"{unguard.format(place)}; cd {place}; {words}"])
 
 
 def test_programs_find_the_directory_empty_where_the_node_is_not_primary() -> None:
@@ -65,26 +65,26 @@ def test_programs_find_the_directory_empty_where_the_node_is_not_primary() -> No
             (Path(copy) / "table").write_text("behind the mirror's back")
 
         walk = ["find", str(two.state), "-xdev", "-name", "table", "-writable"]
-        assert subprocess.run(walk, capture_output=True, text=True, check=True).stdout == "", "find reaches the copy"
+        assert subprocess.run(walk, capture_output=True, text=True, check=True).stdout == "", "find reaches the replica"
 
         one.ctl("swap")
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
         assert (place / "table").read_text() == "rows"
-        assert is_covered(one.places["data"])
+        assert is_guarded(one.places["data"])
 
 
 @rotates
-def test_a_server_that_boots_covers_before_its_services_start() -> None:
+def test_a_server_that_boots_guards_before_its_services_start() -> None:
     with TwoNodes("mcb") as nodes:
         one, two = nodes.nodes
         (one.data / "table").write_text("rows")
         begin(nodes)
         two.ctl("stop")
-        two.uncover()
+        two.unguard()
 
         place = two.places["data"]
         with (place / "table").open("a") as file:  # as a database that was started too early
-            assert "the backing directory" in _cover(two, 8)
+            assert "the backing directory" in _guard(two, 8)
             assert f"(pid {os.getpid()})" in two.ctl("start", code=1)["stderr"]
             file.write("what no other server has")
         two.ctl("start")
@@ -95,17 +95,17 @@ def test_a_server_that_boots_covers_before_its_services_start() -> None:
 
 @pytest.mark.parametrize(("chosen", "rows"), [(0, "rows, and more"), (1, "rows")])
 @rotates
-def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen(chosen: int, rows: str) -> None:
+def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_replica_is_chosen(chosen: int, rows: str) -> None:
     with TwoNodes("mcl") as nodes:
         one = nodes.one
         (one.data / "table").write_text("rows")
         begin(nodes)
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         with (one.places["data"] / "table").open("a") as file:
             file.write(", and more")
             one.ctl("start", code=1)
-        _cover(one)
+        _guard(one)
         one.ctl("start")
         status = one.wait("asking", lambda status: "Promote this node to keep what they wrote" in status["why"])
         assert "mirror.uncovered" in {event["type"] for event in status["events"]}
@@ -124,18 +124,18 @@ def test_a_program_that_was_seen_at_a_start_is_remembered_until_a_copy_is_chosen
 
 
 @rotates
-def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> None:
+def test_an_error_in_the_settings_leaves_no_directory_unguarded_at_boot() -> None:
     with TwoNodes("mct", second="tmpfs") as nodes:
         one, _ = begin(nodes)
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         settings = one.state / "m" / FILE
         right = settings.read_text()
         settings.write_text(f"slowdwn = 3\n{right}")
         try:
             assert all(str(place) in one.status()["cover_trouble"] for place in one.places.values())
-            _cover(one)
-            assert all(map(is_covered, one.places.values()))
+            _guard(one)
+            assert all(map(is_guarded, one.places.values()))
             assert "cover_trouble" not in one.status()
         finally:
             settings.write_text(right)
@@ -145,21 +145,21 @@ def test_a_mistake_in_the_settings_leaves_no_directory_uncovered_at_boot() -> No
 
 @pytest.mark.parametrize("fault", ["no settings", "no directory"])
 @rotates
-def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) -> None:
+def test_after_a_guard_mount_has_failed_at_boot_a_person_chooses_the_replica(fault: str) -> None:
     with TwoNodes("mcf") as nodes:
         one, _ = begin(nodes)
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         place, settings = one.places["data"], one.state / "m" / FILE
         missing = settings if fault == "no settings" else place
         aside = missing.rename(missing.with_name("aside"))
         if fault == "no settings":
             settings.write_text("no = [")
             (one.state / "m" / STARTED_WITH).unlink()
-        _cover(one, 8)
+        _guard(one, 8)
         aside.rename(missing)
         (place / "table").write_text("by a program that ends before the mirror starts")
-        _cover(one)  # as its error advises; now the start finds the directory covered
+        _guard(one)  # as its error advises; now the start finds the directory guarded
         one.ctl("start")
         for node in nodes.nodes:
             node.wait("asking", lambda status: "to keep what they wrote" in status["why"])
@@ -170,7 +170,7 @@ def test_after_a_cover_has_failed_at_boot_a_person_chooses_the_copy(fault: str) 
 
 @pytest.mark.parametrize("how", ["by hand", "stopped", "no real boot", "running"])
 @rotates
-def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(how: str) -> None:
+def test_what_was_written_without_a_guard_mount_is_compared_also_if_the_guard_mount_is_back(how: str) -> None:
     """Only the boot of a server whose mirror was running needs no comparison."""
     plan = "log" if how == "running" else "compare"
     with TwoNodes("mcb") as nodes:
@@ -184,19 +184,19 @@ def test_what_was_written_without_a_cover_is_compared_also_if_the_cover_is_back(
             if how != "stopped":  # A real file WANTED would make farmd start the mirror now.
                 patch.setattr(reader, "WANTED", FILE)
             if how != "no real boot":
-                patch.setattr(covers, "boot_id", lambda: "the next boot")
-            flag_uncovered_copies(two.state, at_boot=how != "by hand")
-        assert FlagFile(two.state / "m" / covers.BYPASSED).is_set == (how == "no real boot")
-        assert [error for _, error in cover_all(two.state)] == [None]
+                patch.setattr(guard_mounts, "boot_id", lambda: "the next boot")
+            flag_unguarded_replicas(two.state, at_boot=how != "by hand")
+        assert FlagFile(two.state / "m" / guard_mounts.BYPASSED).is_set == (how == "no real boot")
+        assert [error for _, error in guard_all(two.state)] == [None]
         two.ctl("start")
         equal(nodes)
         assert one.status()["last_resync"]["plan"] == plan
 
 
 def _boot(node: MirrorNode) -> None:
-    node.uncover()
-    flag_uncovered_copies(node.state, at_boot=True)
-    assert [error for _, error in cover_all(node.state)] == [None]
+    node.unguard()
+    flag_unguarded_replicas(node.state, at_boot=True)
+    assert [error for _, error in guard_all(node.state)] == [None]
 
 
 @rotates
@@ -214,7 +214,7 @@ def test_the_mirrors_own_writes_raise_no_alarm_after_a_reboot() -> None:
 
 @pytest.mark.parametrize("reboots", [False, True])
 @rotates
-def test_writes_below_the_unmounted_cover_of_a_stopped_mirror_are_not_discarded_unasked(reboots: bool) -> None:
+def test_writes_below_the_unmounted_guard_mount_of_a_stopped_mirror_are_not_discarded_unasked(reboots: bool) -> None:
     with TwoNodes("mcw") as nodes:
         one, two = begin(nodes)
         one.ctl("stop")
@@ -249,12 +249,12 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
         two, folder = nodes.two, nodes.two.state / "m"
 
         def compares_after_boot() -> bool:
-            two.uncover()
+            two.unguard()
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(reader, "WANTED", FILE)
-                patch.setattr(covers, "boot_id", lambda: "the next boot")
-                flag_uncovered_copies(two.state, at_boot=True)
-            assert [error for _, error in cover_all(two.state)] == [None]
+                patch.setattr(guard_mounts, "boot_id", lambda: "the next boot")
+                flag_unguarded_replicas(two.state, at_boot=True)
+            assert [error for _, error in guard_all(two.state)] == [None]
             return FlagFile(folder / MUST_COMPARE_ALL).is_set
 
         begin(nodes)
@@ -267,19 +267,19 @@ def test_a_boot_costs_a_comparison_only_if_the_server_has_run_without_the_agent(
 
 
 @rotates
-def test_the_command_that_covers_notes_a_missing_cover() -> None:
+def test_the_command_that_guards_notes_a_missing_guard_mount() -> None:
     with TwoNodes("mcn") as nodes:
         begin(nodes)
         nodes.one.ctl("stop")
         flag = FlagFile(nodes.one.state / "m" / MUST_COMPARE_ALL)
-        _cover(nodes.one)
+        _guard(nodes.one)
         assert not flag.is_set
-        nodes.one.uncover()
-        _cover(nodes.one)
+        nodes.one.unguard()
+        _guard(nodes.one)
         assert flag.is_set
 
 
-def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path) -> None:
+def test_whatever_is_wrong_with_one_mirror_the_others_are_guarded(tmp_path: Path) -> None:
     """And one that was never started stays as it is: its database runs on."""
 
     def mirror(name: str, text: str = "") -> Path:
@@ -300,10 +300,10 @@ def test_whatever_is_wrong_with_one_mirror_the_others_are_covered(tmp_path: Path
         words = [sys.executable, "-m", "farmd.cli", "mirror", "cover", "--state", str(tmp_path / "mirrors")]
         done = subprocess.run(words, capture_output=True, text=True, check=False)
         assert done.returncode == 8
-        assert "a is not covered" in done.stderr
-        assert "b-data is not covered: it cannot" in done.stderr
-        assert is_covered(well)
-        assert not is_covered(new)
+        assert "a is not guarded" in done.stderr
+        assert "b-data is not guarded: it cannot" in done.stderr
+        assert is_guarded(well)
+        assert not is_guarded(new)
     finally:
         subprocess.run(["umount", str(well)], check=True)
 
@@ -324,7 +324,7 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
 
 
 @rotates
-def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() -> None:
+def test_a_guard_mount_that_was_made_writable_is_guarded_and_the_replica_stays_in_sync() -> None:
     with TwoNodes("mcw") as nodes:
         two, place = nodes.two, nodes.two.places["data"]
         begin(nodes)
@@ -345,23 +345,23 @@ def test_a_cover_that_was_made_writable_is_covered_and_the_copy_stays_in_sync() 
 
 
 @rotates
-def test_a_cover_that_was_unmounted_is_put_back_and_everything_is_compared() -> None:
+def test_a_guard_mount_that_was_unmounted_is_put_back_and_everything_is_compared() -> None:
     """An administrator sees `farmd-cover` in df, and unmounts it; a program writes to the backing directory."""
     with TwoNodes("mcp") as nodes:
         begin(nodes)
         with nodes.two.paused():
             _below(nodes.two.places["data"], "echo into the backing directory >wrong").wait()
-        nodes.two.wait("told of it", lambda status: "was uncovered" in str(status["events"]))
+        nodes.two.wait("told of it", lambda status: "was unguarded" in str(status["events"]))
         equal(nodes)
 
 
 @pytest.mark.parametrize(
-    ("uncover", "chosen", "rows"),
+    ("unguard", "chosen", "rows"),
     [("umount {0}; umount {0}", 0, "an old backup"), ("mount --bind {backing} {0}", 1, "rows")],
 )
 @rotates
-def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
-    uncover: str, chosen: int, rows: str
+def test_a_primary_that_was_unguarded_steps_down_and_either_replica_can_serve(
+    unguard: str, chosen: int, rows: str
 ) -> None:
     """If it served on, programs would read from the kernel's cache what neither disk has any more."""
     with TwoNodes("mcq") as nodes:
@@ -369,16 +369,16 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
         place = one.places["data"]
         (place / "table").write_text("rows")
         assert (place / "table").read_text() == "rows"
-        uncover = uncover.format(place, backing=one.backing)
+        unguard = unguard.format(place, backing=one.backing)
         with one.paused():
-            _below(place, "printf 'an old backup' >table", uncover).wait()
-        status = one.wait("told of it", lambda status: "was uncovered" in status["trouble"])
+            _below(place, "printf 'an old backup' >table", unguard).wait()
+        status = one.wait("told of it", lambda status: "was unguarded" in status["trouble"])
         assert status["role"] != "primary"
         one.wait("connected again", lambda status: "promote the other node, or fix" in status["trouble"])
         one.wait("warning", lambda status: "Promoting the other node discards" in status["trouble"])
         one.wait("covered", lambda status: not status["data_path_pid"] and not status["barred"])
-        assert is_covered(place)
-        assert FlagFile(one.state / "m" / covers.BYPASSED).is_set, "the next agent must know of it"
+        assert is_guarded(place)
+        assert FlagFile(one.state / "m" / guard_mounts.BYPASSED).is_set, "the next agent must know of it"
 
         nodes.nodes[chosen].ctl("promote", "--accept", "stale" if chosen else "nothing")
         equal(nodes)
@@ -387,16 +387,16 @@ def test_a_primary_that_was_uncovered_steps_down_and_either_copy_can_serve(
 
 _MOUNTS_SLOWLY = """
 import time
-from farmd.mirror.datapath import covers, image
+from farmd.mirror.datapath import guard_mounts, image
 mount = image.mount_device
 image.mount_device = lambda *places: (time.sleep(1), mount(*places))
-covers.refuse_if_inside = lambda *places: None
+guard_mounts.refuse_if_inside = lambda *places: None
 """
 """A mount then begins before the primary steps down, and ends afterwards."""
 
 
 @rotates
-def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path: Path) -> None:
+def test_an_image_is_not_mounted_again_on_a_primary_that_was_unguarded(tmp_path: Path) -> None:
     with mutated(tmp_path, _MOUNTS_SLOWLY), TwoNodes("mci", "--image", "64M") as nodes:
         one, _ = begin(nodes)
         place = one.places["data"]
@@ -408,21 +408,21 @@ def test_an_image_is_not_mounted_again_on_a_primary_that_was_uncovered(tmp_path:
             one.wait("unmounted", lambda status: not status["data_path_pid"])
             nodes.two.ctl("promote", "--accept", "stale")
             one.wait_in_sync()
-            assert is_covered(place)
+            assert is_guarded(place)
 
 
 _LOOKS_SLOWLY = """
 import time
-from farmd.mirror.datapath import covers
-look = covers.refuse_if_inside
-covers.refuse_if_inside = lambda *places: (time.sleep(3), look(*places))
+from farmd.mirror.datapath import guard_mounts
+look = guard_mounts.refuse_if_inside
+guard_mounts.refuse_if_inside = lambda *places: (time.sleep(3), look(*places))
 """
 """As on a busy server with many programs."""
 
 
 @rotates
-def test_a_program_that_got_below_the_cover_is_named_until_it_ends(tmp_path: Path) -> None:
-    """Nobody counts its copy as equal or promotes it meanwhile."""
+def test_a_program_that_got_below_the_guard_mount_is_named_until_it_ends(tmp_path: Path) -> None:
+    """Nobody counts its replica as equal or promotes it meanwhile."""
     with mutated(tmp_path, _LOOKS_SLOWLY), TwoNodes("mcw") as nodes:
         one, two = begin(nodes)
         place = two.places["data"]
@@ -473,7 +473,7 @@ def test_a_folder_above_the_directory_that_was_renamed_is_named_with_the_way_out
         finally:
             subprocess.run(["sh", "-c", f"rm -rf {old}; mv {new} {old}"], check=True)
         equal(nodes, one)
-        assert "was uncovered" not in str(two.status()["events"])
+        assert "was unguarded" not in str(two.status()["events"])
         one.ctl("swap")
         two.wait("primary", lambda status: status["role"] == "primary" and status["in_sync"])
 
@@ -490,7 +490,7 @@ def test_a_primary_whose_directory_was_moved_so_steps_down_and_can_serve_again()
             new.rename(old)
         one.wait("mended", lambda status: not status["barred"])
         assert "its old name" not in one.status()["trouble"]
-        assert is_covered(one.places["wal"])
+        assert is_guarded(one.places["wal"])
         one.ctl("promote")
         (one.wal / "file").write_text("rows")
         equal(nodes, one)
@@ -509,7 +509,7 @@ def test_an_empty_directory_at_the_old_path_of_a_primarys_is_left_alone() -> Non
             where = f"it is at {new}/wal now"
             one.wait("told of it", lambda status: where in status["why"] and status["role"] != "primary")
             assert where in one.refused("promote")
-            until("no dead mount stays", lambda: is_covered(new / "wal"))
+            until("no dead mount stays", lambda: is_guarded(new / "wal"))
             one.ctl("stop")
             assert where in one.ctl("start", code=1)["stderr"]
             assert where in one.refused("remove")
@@ -563,14 +563,14 @@ def test_a_node_leaves_the_mirror_while_another_disk_hides_its_directory(above: 
             equal(nodes, one)
 
 
-def test_a_new_disk_over_the_cover_of_a_lost_one_does_not_hinder_the_removal(tmp_path: Path) -> None:
-    """The server has booted without the directory's disk. To unmount the new one would bring no copy back."""
+def test_a_new_disk_over_the_guard_mount_of_a_lost_one_does_not_hinder_the_removal(tmp_path: Path) -> None:
+    """The server has booted without the directory's disk. To unmount the new one would bring no replica back."""
     place, folder = tmp_path / "data", tmp_path / "m"
     place.mkdir()
     directory = Directory(str(place), own_mount=True)
     config = MirrorConfig("m", "ab" * 16, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800")
     save(folder, config)
-    cover(config, folder)
+    guard(config, folder)
     try:
         with _other_disk(place):
             remove(folder)
@@ -591,22 +591,22 @@ def test_an_image_that_another_disk_has_hidden_serves_again() -> None:
         with _other_disk(place):
             one.wait("told of it", lambda status: status["barred"] and status["data_path_pid"] is None)
         one.wait("mended", lambda status: not status["barred"])
-        assert is_covered(place)
+        assert is_guarded(place)
         one.ctl("promote")
         assert (place / "table").read_text() == "rows"
 
 
 @pytest.mark.parametrize("order", ["start", "remove"])
 @rotates
-def test_a_disk_that_is_mounted_late_above_the_cover_of_the_boot_is_no_obstacle(order: str) -> None:
+def test_a_disk_that_is_mounted_late_above_the_guard_mount_of_the_boot_is_no_obstacle(order: str) -> None:
     with TwoNodes("mcl", second="tmpfs", below="pg") as nodes:
         _, two = begin(nodes)
         two.ctl("stop")
-        two.uncover()
+        two.unguard()
         disk, aside = two.places["wal"].parent, two.second / "disk"
         disk.rename(aside)
         two.places["wal"].mkdir(parents=True)
-        _cover(two)
+        _guard(two)
         subprocess.run(["mount", "--bind", str(aside), str(disk)], check=True)
         two.ctl(order)
         assert (two.places["wal"] / NOTICE).exists() == (order == "start")
@@ -623,7 +623,7 @@ def test_a_program_in_a_mount_that_was_detached_is_named(options: tuple[str, ...
         with (place / "table").open("w") as file:
             subprocess.run(["umount", "-l", str(place)], check=True)
             assert f"(pid {os.getpid()})" in one.refused("swap")
-            until("it is mounted again", lambda: not is_covered(place))
+            until("it is mounted again", lambda: not is_guarded(place))
             assert f"(pid {os.getpid()})" in one.refused("demote")
             assert os.path.samestat(os.fstat(file.fileno()), (place / "table").stat()), "two file systems on one disk"
         one.ctl("swap")
@@ -640,11 +640,11 @@ def test_a_stopped_mirror_does_not_keep_its_file_system_in_use() -> None:
         for _ in range(2):
             two.ctl("stop")
             assert own_mounts(two.state / "m") == []
-            assert is_covered(two.places["data"])
+            assert is_guarded(two.places["data"])
             subprocess.run(["umount", str(two.places["data"])], check=True)
             unmount(two.disk.point)
             two.disk.mount()
-            _cover(two)
+            _guard(two)
             assert not (two.places["data"] / "table").exists()
             two.ctl("start")
             equal(nodes)
@@ -660,10 +660,10 @@ def test_a_mirror_that_is_removed_leaves_an_ordinary_directory() -> None:
         two.ctl("remove")
         assert (two.places["data"] / "table").read_text() == "rows"
         assert not (two.state / "m").exists()
-        assert not is_covered(two.places["data"])
+        assert not is_guarded(two.places["data"])
 
 
-def test_removing_the_package_warns_of_a_half_synced_copy_and_of_the_only_current_one(tmp_path: Path) -> None:
+def test_removing_the_package_warns_of_a_half_synced_replica_and_of_the_only_current_one(tmp_path: Path) -> None:
     mirrors, me = tmp_path / "var/lib/farmd/mirrors", NodeId(1)
     for name in ("mixed", "whole"):
         (mirrors / name).mkdir(parents=True)
@@ -680,8 +680,8 @@ def test_removing_the_package_warns_of_a_half_synced_copy_and_of_the_only_curren
     done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=True)
 
     warning, other = done.stderr.splitlines()
-    assert "/srv/whole from programs. Warning: this may be the only current copy" in other
-    assert "no longer hides /srv/mixed from programs. Warning: this copy is half-synced" in warning
+    assert "/srv/whole from programs. Warning: this may be the only current replica" in other
+    assert "no longer hides /srv/mixed from programs. Warning: this replica is half-synced" in warning
 
 
 @pytest.mark.parametrize("has_left", [False, True])
@@ -718,13 +718,13 @@ def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Pa
 
 
 @rotates
-def test_a_mirror_whose_settings_were_moved_away_is_covered() -> None:
+def test_a_mirror_whose_settings_were_moved_away_is_guarded() -> None:
     with TwoNodes("mcm") as nodes:
         one, _ = begin(nodes)
         one.ctl("stop")
-        one.uncover()
+        one.unguard()
         aside = (one.state / "m" / FILE).rename(nodes.base / "aside")
-        _cover(one)
+        _guard(one)
         aside.rename(one.state / "m" / FILE)
         with pytest.raises(OSError, match="Read-only"):
             (one.places["data"] / "table").touch()

@@ -24,8 +24,8 @@ class SanitizerError(Exception):
     """The filter did what it must not; the text is the sanitizer's."""
 
 
-class Judge:
-    """One node's filter, with the planes and the lease that are written here."""
+class Classifier:
+    """One node's filter, with the bitmaps and the lease that are written here."""
 
     def __init__(self, program: Path) -> None:
         # Not a pipe: nobody would read it while the process writes its report.
@@ -38,7 +38,7 @@ class Judge:
             env=os.environ | OPTIONS,
         )
 
-    def __enter__(self) -> Judge:
+    def __enter__(self) -> Classifier:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -54,7 +54,7 @@ class Judge:
         """A new table; fragments and sessions are forgotten."""
         self._send(b"T" + table)
 
-    def planes(self, group: int, states: bytes) -> None:
+    def bitmaps(self, group: int, states: bytes) -> None:
         """The state of every bucket of a group."""
         self._send(struct.pack("<cI", b"P", group) + states)
 
@@ -75,7 +75,7 @@ class Judge:
         """Forget first fragments and sessions."""
         self._send(b"C")
 
-    def judge(self, arrivals: Sequence[Arrival]) -> list[Told]:
+    def classify(self, arrivals: Sequence[Arrival]) -> list[Told]:
         """What becomes of each frame, in order."""
         batch = b"".join(_packed(arrival) for arrival in arrivals)
         self._send(struct.pack("<cII", b"J", len(arrivals), len(batch)) + batch)

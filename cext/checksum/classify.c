@@ -57,8 +57,8 @@ enum data_result {
 };
 
 // Compares the text of a symbolic link, the numbers of a device, or the size and digest of a regular file.
-static enum data_result judge_data(struct target *target, struct listing *listing, const struct entry_message *wanted,
-				   const struct entry *mine)
+static enum data_result classify_data(struct target *target, struct listing *listing,
+				      const struct entry_message *wanted, const struct entry *mine)
 {
 	struct digest digest;
 	char text[LINK_BYTES];
@@ -123,8 +123,8 @@ static struct linked_inode *other_name(struct target *target, struct listing *li
 }
 
 // Compares contents and metadata of a name that has the same file type on both sides.
-static int judge_contents(struct target *target, struct listing *listing, const struct entry_message *wanted,
-			  struct verdict *verdict)
+static int classify_contents(struct target *target, struct listing *listing, const struct entry_message *wanted,
+			     struct verdict *verdict)
 {
 	const struct entry *mine = &verdict->mine;
 	struct digest key = memo_folder(&target->memo, listing->folder->path, listing->folder->source_inode);
@@ -134,7 +134,7 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 	enum data_result data = DATA_SAME;
 
 	if (!trusted) {
-		data = judge_data(target, listing, wanted, mine);
+		data = classify_data(target, listing, wanted, mine);
 		if (data == DATA_ERROR || xattrs_same(target, listing->fd, mine->name, wanted, &same_xattrs)) {
 			if (errno == EAGAIN) { // a program has a file lease on it, or an attribute has just changed
 				verdict->is = NAME_CHANGING;
@@ -142,13 +142,13 @@ static int judge_contents(struct target *target, struct listing *listing, const 
 			}
 			if (errno != ENOENT)
 				return target_fail(target, errno, "reading", listing->folder->path, mine->name);
-			verdict->there = 0; // it was deleted after judge() had found it
+			verdict->there = 0; // it was deleted after classify() had found it
 			verdict->is = NAME_NEW;
 			verdict->finding = CHECKSUM_MISSING;
 			return 0;
 		}
 	}
-	// Enter the file in the table of hard links only now that it could be read: judge() does not compare the
+	// Enter the file in the table of hard links only now that it could be read: classify() does not compare the
 	// further names of a file in that table.
 	if (wanted->links > 1 && links_note(target, listing, wanted, mine->local.inode))
 		return -1;
@@ -181,7 +181,8 @@ static int obstacle(const struct listing *listing, const struct entry_message *w
 	return 0;
 }
 
-int judge(struct target *target, struct listing *listing, const struct entry_message *wanted, struct verdict *verdict)
+int classify(struct target *target, struct listing *listing, const struct entry_message *wanted,
+	     struct verdict *verdict)
 {
 	struct entry *mine = &verdict->mine;
 	struct linked_inode *other;
@@ -224,7 +225,7 @@ int judge(struct target *target, struct listing *listing, const struct entry_mes
 		return 0;
 	verdict->shared = is_shared(target, listing, wanted, mine);
 	if (!verdict->shared || !target->writes) // a reporting pass looks at the contents of a shared file as well
-		return judge_contents(target, listing, wanted, verdict);
+		return classify_contents(target, listing, wanted, verdict);
 	verdict->is = NAME_NEW;
 	return 0;
 }

@@ -18,8 +18,8 @@ from farmd.base import libc
 from farmd.base.files.handles import scoped
 from farmd.config.mirror.reader import FILE
 from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
-from farmd.mirror.datapath.copy_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
 from farmd.model.generation import Generation
 from farmd.model.nodes import NodeId

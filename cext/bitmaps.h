@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-// Turns planes into the filter's states, and a map of owners into a plane: eight buckets at a time.
-#ifndef FARM_PLANES_H
-#define FARM_PLANES_H
+// Turns bitmaps into the filter's states, and a map of owners into a bitmap: eight buckets at a time.
+#ifndef FARM_BITMAPS_H
+#define FARM_BITMAPS_H
 
 #define EACH_BYTE 0x0101010101010101ull // a factor that copies a byte into all eight
 
@@ -13,12 +13,12 @@ static uint64_t bytes_of_bits(uint8_t bits)
 	return (one_in_each + 0x7f * EACH_BYTE) >> 7 & EACH_BYTE;
 }
 
-// Turns a group's planes, which have one bit for each bucket, into the filter's states, which have one byte. Writes
+// Turns a group's bitmaps, which have one bit for each bucket, into the filter's states, which have one byte. Writes
 // eight states at a time and each once, because the filter may be reading them: bucket_state() in ebpf/table.h.
-// FARM_SEND_ON follows from the planes (enum farm_state). FARM_FORMER also depends on what `states` held before, so the
-// caller must not clear them.
-static void farm_write_planes(uint64_t *states, const uint8_t *own, const uint8_t *held, const uint8_t *fresh,
-			      const uint8_t *bereft, int directed)
+// FARM_SEND_ON follows from the bitmaps (enum farm_state). FARM_FORMER also depends on what `states` held before, so
+// the caller must not clear them.
+static void farm_write_bitmaps(uint64_t *states, const uint8_t *own, const uint8_t *held, const uint8_t *fresh,
+			       const uint8_t *bereft, int directed)
 {
 	for (unsigned int at = 0; at < FARM_BUCKETS / 8; at++) {
 		uint64_t ours = bytes_of_bits(own[at]), left = bytes_of_bits(held[at]),
@@ -36,8 +36,8 @@ static void farm_write_planes(uint64_t *states, const uint8_t *own, const uint8_
 	}
 }
 
-// Makes the plane of the buckets that `node` owns. `owners` has the owner's number for each bucket.
-static void farm_plane_of(uint8_t *plane, const uint8_t *owners, uint8_t node)
+// Makes the bitmap of the buckets that `node` owns. `owners` has the owner's number for each bucket.
+static void farm_bitmap_of(uint8_t *bitmap, const uint8_t *owners, uint8_t node)
 {
 	for (unsigned int at = 0; at < FARM_BUCKETS / 8; at++) {
 		uint64_t eight, low, differs;
@@ -48,7 +48,7 @@ static void farm_plane_of(uint8_t *plane, const uint8_t *owners, uint8_t node)
 		low = eight & 0x7f * EACH_BYTE;
 		differs = ((low + 0x7f * EACH_BYTE) | eight) >> 7 & EACH_BYTE;
 		// One bit of each byte, in order, into the top byte.
-		plane[at] = (uint8_t)((differs ^ EACH_BYTE) * 0x0102040810204080 >> 56);
+		bitmap[at] = (uint8_t)((differs ^ EACH_BYTE) * 0x0102040810204080 >> 56);
 	}
 }
 

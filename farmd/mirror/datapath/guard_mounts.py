@@ -1,27 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Covers the replicated directories on both nodes, so that programs cannot write to a copy without the mirror.
+"""Guards the replicated directories on both nodes, so that programs cannot write to a replica without the mirror.
 
-The manual calls a *cover* a guard mount. The code keeps the word of `farmctl mirror cover` and `farm-cover.service`.
-
-    DIRECTORY       the cover: an empty read-only file system with a text that says why. The primary mounts over it
+    DIRECTORY       the guard mount: an empty read-only file system with a notice. The primary mounts over it
     MOUNTS/apart/backing
-                    the backing directory (the real one, under the cover), for the mirror's own processes
+                    the backing directory (the real one, under the guard mount), for the mirror's own processes
     FOLDER/copy     the same, read-only, for people
 
 FOLDER (`folder` in the code) is the mirror's folder, where the agent keeps its own files. MOUNTS is in /run: see
 `mount_places`.
 
 `apart` is a small tmpfs. It keeps out programs that walk through one file system, such as `find / -xdev ... -exec
-chown`. They would otherwise reach the backing directory, and change the copy without the mirror.
+chown`. They would otherwise reach the backing directory, and change the replica without the mirror.
 
-Without a cover: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never gets
-these writes, and the next failover loses them. With a cover, the database finds no data and fails at once.
+Without a guard mount: 1. a database starts before its mirror, and writes to the backing directory; 2. the peer never
+gets these writes, and the next failover loses them. With a guard mount, the database finds no data and fails at once.
 
 With several directories, each has a folder with its name below `backing` and `copy`. The agent mounts `backing` and
-`copy` when it starts, and unmounts them when it stops. The cover stays.
+`copy` when it starts, and unmounts them when it stops. The guard mount stays.
 
-The kernel's table of mounts shows for which path each cover was made: `farmd-cover[/srv/data]` in `findmnt`. So the
-agent finds a cover even after somebody has renamed a folder above it, or has mounted a disk over such a folder.
+The kernel's table of mounts shows for which path each guard mount was made: `farmd-cover[/srv/data]` in `findmnt`. So
+the agent finds a guard mount even after somebody has renamed a folder above it, or has mounted a disk over such a
+folder.
 """
 
 from __future__ import annotations
@@ -49,8 +48,8 @@ from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.in_use import users
 from farmd.mirror.datapath.kernel_mounts import (
-    COVER,
     FUSE_TYPE,
+    GUARD_MOUNT,
     bind,
     bind_below,
     bind_shared,
@@ -67,21 +66,21 @@ COPY = "copy"
 NOTICE = "MIRROR-IS-NOT-MOUNTED-HERE.txt"
 _WARNING = "THESE-ARE-THE-REAL-DATA--DO-NOT-DELETE"
 """The name of an empty file that warns people: in the output of `du`, `backing` looks like a spare copy."""
-_COVERED_IN = "covered-in"
-"""This file in the mirror's folder names the boot in which the last cover was made."""
+_GUARDED_IN = "covered-in"
+"""This file in the mirror's folder names the boot in which the last guard mount was made."""
 BYPASSED = "bypassed"
-"""This flag in the mirror's folder says that programs may have written to this node's copy without the mirror.
+"""This flag in the mirror's folder says that programs may have written to this node's replica without the mirror.
 
 The flag is set in these cases:
 
 - `in_use.users` finds a backing directory in use;
-- `farmctl mirror cover`, which runs at boot, cannot cover a directory;
+- `farmctl mirror cover`, which runs at boot, cannot guard a directory;
 - farmd's package is removed (`leftbehind`);
-- somebody has removed a cover (`note_unmounted_covers`, `PrimarySide.keep_covered`);
+- somebody has removed a guard mount (`note_unmounted_guard_mounts`, `PrimarySide.keep_guarded`);
 - a starting agent finds a file that was written after the last agent's stop (`farmd.mirror.node.local.absence`).
 
 `FlagFile.detail` holds the directory's path, if that is known.
-The flag stays set until this copy is promoted, or a resync has overwritten it.
+The flag stays set until this replica is promoted, or a resync has overwritten it.
 """
 
 
@@ -90,13 +89,13 @@ def backing(folder: Path, directory: Directory) -> Path:
     return mounts(folder) / BACKING / directory.name
 
 
-def copy_path(folder: Path, directory: Directory) -> Path:
-    """Where people can read this node's copy, and the excluded files on this node."""
+def replica_path(folder: Path, directory: Directory) -> Path:
+    """Where people can read this node's replica, and the excluded files on this node."""
     return folder / COPY / directory.name
 
 
-def cover(config: MirrorConfig, folder: Path) -> None:
-    """Cover every directory that is not covered yet. The caller must hold the agent's lock.
+def guard(config: MirrorConfig, folder: Path) -> None:
+    """Guard every directory that is not guarded yet. The caller must hold the agent's lock.
 
     Raises Refused if something uses a backing directory (see `in_use.users`): what it writes there would be lost.
     """
@@ -105,49 +104,49 @@ def cover(config: MirrorConfig, folder: Path) -> None:
     for path in config.paths:
         with _explained(path):
             os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
-            if is_covered(path) and (path / NOTICE).read_text() == text:  # else the cover is another mirror's
-                make_shared(path)  # Release 80bd2e1d has made private covers: see `_hide`.
+            if is_guarded(path) and (path / NOTICE).read_text() == text:  # else the guard mount is another mirror's
+                make_shared(path)  # Release 80bd2e1d has made private guard mounts: see `_hide`.
                 continue
             if found := users(path, BACKING):
                 raise _note_use(folder, path, found)
         bare.append(path)
     for path in bare:
-        unmount_all(path, _is_cover)
+        unmount_all(path, _is_guard_mount)
         with _explained(path):
             _hide(folder, path, text)
     if bare:
         with suppress(OSError):  # A full disk must not keep the mirror from starting.
-            (folder / _COVERED_IN).write_text(boot_id())
+            (folder / _GUARDED_IN).write_text(boot_id())
 
 
-def had_cover(folder: Path) -> bool:
-    """Whether this mirror has had a cover since the server booted."""
+def had_guard_mount(folder: Path) -> bool:
+    """Whether this mirror has had a guard mount since the server booted."""
     with suppress(OSError):
-        return (folder / _COVERED_IN).read_text() == boot_id()
+        return (folder / _GUARDED_IN).read_text() == boot_id()
     return False
 
 
-def open_copies(config: MirrorConfig, folder: Path) -> None:
-    """Mount the backing directories at `backing`, without uncovering them. The caller must hold the agent's lock."""
-    close_copies(folder)  # a killed run may have left mounts of a file system that was replaced since
+def open_replicas(config: MirrorConfig, folder: Path) -> None:
+    """Mount the backing directories at `backing`, without exposing them. The caller must hold the agent's lock."""
+    close_replicas(folder)  # a killed run may have left mounts of a file system that was replaced since
     with _explained(apart := new_mounts(folder) / APART):
         for made in (apart.parent.parent, apart.parent, apart):
             made.mkdir(mode=0o700, exist_ok=True)
         mount_empty_tmpfs(apart)
         (apart / _WARNING).touch()
     for each in config.directories:
-        place, readable = backing(folder, each), copy_path(folder, each)
+        place, readable = backing(folder, each), replica_path(folder, each)
         with _explained(Path(each.path)):
             for made in (place, readable):
                 made.mkdir(mode=0o700, parents=True, exist_ok=True)
-            bind_below(Path(each.path), _is_cover, place)
+            bind_below(Path(each.path), _is_guard_mount, place)
             bind(place, readable, read_only=True)
 
 
 def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
-    """Raise Refused if something uses a backing directory in spite of its cover (see `in_use.users`).
+    """Raise Refused if something uses a backing directory in spite of its guard mount (see `in_use.users`).
 
-    Call it between `open_copies` and `close_copies`.
+    Call it between `open_replicas` and `close_replicas`.
     """
     for each in config.directories:
         if found := users(Path(each.path), BACKING, backing(folder, each)):
@@ -164,13 +163,13 @@ def note_bypass(folder: Path, path: Path | str = "") -> None:
             flag.set(os.fsencode(path))
 
 
-def note_unmounted_covers(config: MirrorConfig, folder: Path) -> None:
-    """Before covering a copy: set the flag BYPASSED if somebody has unmounted a cover since the server booted.
+def note_unmounted_guard_mounts(config: MirrorConfig, folder: Path) -> None:
+    """Before guarding a replica: set the flag BYPASSED if somebody has unmounted a guard mount since the server booted.
 
-    A disk that was mounted over a cover does not count: with `nofail` in fstab, that can happen at every boot.
+    A disk that was mounted over a guard mount does not count: with `nofail` in fstab, that can happen at every boot.
     """
-    for path in uncovered(config):
-        if had_cover(folder) and not places_of_cover(path):
+    for path in unguarded(config):
+        if had_guard_mount(folder) and not places_of_guard_mount(path):
             note_bypass(folder, path)
 
 
@@ -185,7 +184,7 @@ def own_mounts(folder: Path) -> list[Path]:
     return [*mounted_in(new_mounts(folder)), *mounted_in(folder)]
 
 
-def close_copies(folder: Path) -> None:
+def close_replicas(folder: Path) -> None:
     """Unmount all of `own_mounts`. Else a stopped mirror would keep the directory's file system in use."""
     homes = (folder, new_mounts(folder))  # Release 80bd2e1d mounts in `folder`.
     for place in reversed(own_mounts(folder)):
@@ -201,20 +200,21 @@ def close_copies(folder: Path) -> None:
 
 
 @contextmanager
-def close_copies_on_failure(folder: Path) -> Iterator[None]:
-    """If the agent cannot start, call `close_copies`. The mounts would keep a wrongly mounted disk in use."""
+def close_replicas_on_failure(folder: Path) -> Iterator[None]:
+    """If the agent cannot start, call `close_replicas`. The mounts would keep a wrongly mounted disk in use."""
     try:
         yield
     except (FarmError, OSError):
-        close_copies(folder)
+        close_replicas(folder)
         raise
 
 
 def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
-    """While the agent runs: raise Refused if a directory's path no longer leads to this node's copy.
+    """While the agent runs: raise Refused if a directory's path no longer leads to this node's replica.
 
     Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. The files at
-    the path are then not the mirror's. The agent must not cover them, and must not report that programs use its copy.
+    the path are then not the mirror's. The agent must not guard them, and must not report that programs use its
+    replica.
     """
     table = MountTable()
     for each in config.directories:
@@ -227,51 +227,53 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
             raise _moved(table, path)
 
 
-def refuse_if_cover_moved(folder: Path, directory: Directory) -> None:
-    """While the agent does not run: raise Refused if the directory's path no longer leads to this node's copy.
+def refuse_if_guard_mount_moved(folder: Path, directory: Directory) -> None:
+    """While the agent does not run: raise Refused if the directory's path no longer leads to this node's replica.
 
-    `refuse_if_moved` finds the copy at `backing`, which is not mounted now. So this looks below the path's cover.
+    `refuse_if_moved` finds the replica at `backing`, which is not mounted now. So this looks below the path's guard
+    mount.
     """
     path = Path(directory.path)
     if path.resolve() == path and directory_identity.is_remembered(folder, path):
-        return  # The path leads to the copy itself: its disk may have been mounted late at boot, over the cover.
+        # The path leads to the replica itself: its disk may have been mounted late at boot, over the guard mount.
+        return
     table = MountTable()
-    covers = _covers_for(table, path)
-    if not covers:
-        return  # No cover shows where the copy was.
+    guard_mounts = _guard_mounts_for(table, path)
+    if not guard_mounts:
+        return  # No guard mount shows where the replica was.
     at_path = [layer.mount for layer in table.layers(path)]  # the lowest mount first
     if _hides(table, directory):
-        return  # The usual case: the cover, or the mirror's own mount, is uppermost at the path.
-    if directory.own_mount and at_path and _is_cover(at_path[0]):
-        # The cover was made while the copy's disk was missing, so no copy lies below it. A disk is mounted over it now,
-        # and `directory_identity` judges whether that is the right disk.
+        return  # The usual case: the guard mount, or the mirror's own mount, is uppermost at the path.
+    if directory.own_mount and at_path and _is_guard_mount(at_path[0]):
+        # The guard mount was made while the replica's disk was missing, so no replica lies below it. A disk is mounted
+        # over it now, and `directory_identity` judges whether that is the right disk.
         return
-    covered = [table.location_below(each) for each in covers]
-    if table.location(path) not in covered:
+    guarded = [table.location_below(each) for each in guard_mounts]
+    if table.location(path) not in guarded:
         raise _moved(table, path)
 
 
-def places_of_cover(path: Path) -> list[Path]:
-    """Where the cover that was made for `path` is now."""
-    return [each.path for each in _covers_for(MountTable(), path)]
+def places_of_guard_mount(path: Path) -> list[Path]:
+    """Where the guard mount that was made for `path` is now."""
+    return [each.path for each in _guard_mounts_for(MountTable(), path)]
 
 
-def _covers_for(table: MountTable, path: Path) -> list[MountEntry]:
-    return [each for each in table.entries if _is_cover(each.mount) and each.root == path]
+def _guard_mounts_for(table: MountTable, path: Path) -> list[MountEntry]:
+    return [each for each in table.entries if _is_guard_mount(each.mount) and each.root == path]
 
 
 def _moved(table: MountTable, path: Path) -> FarmError:
-    own = _covers_for(table, path)
+    own = _guard_mounts_for(table, path)
     here = [each for each in own if each.path == path]
     if here:
         return GUARD_MOUNT_HIDDEN.error(path=path, over=table.hidden_by(here[-1]) or path)
     return GUARD_MOUNT_MOVED.error(path=path, now=own[-1].path) if own else GUARD_MOUNT_GONE.error(path=path)
 
 
-def cover_again(config: MirrorConfig, folder: Path) -> list[Path]:
-    """While the agent runs: cover each directory that has lost its cover. Returns those paths. Raises FarmError.
+def guard_again(config: MirrorConfig, folder: Path) -> list[Path]:
+    """While the agent runs: guard each directory that has lost its guard mount. Returns those paths. Raises FarmError.
 
-    A person who finds the directory empty may mount its disk again, above the cover. That uncovers it, too.
+    A person who finds the directory empty may mount its disk again, above the guard mount. That exposes it, too.
     """
     return _hide_all(config, folder, _bare(config, [MountTable()]))
 
@@ -283,10 +285,11 @@ def _hide_all(config: MirrorConfig, folder: Path, paths: list[Path]) -> list[Pat
     return paths
 
 
-def uncovered(config: MirrorConfig) -> list[Path]:
-    """The directories that neither a cover nor the mirror's own mount hides from programs.
+def unguarded(config: MirrorConfig) -> list[Path]:
+    """The directories that neither a guard mount nor the mirror's own mount hides from programs.
 
-    systemd hides folders such as /home from farmd, with the covers in them. So a cover that init sees counts, too.
+    systemd hides folders such as /home from farmd, with the guard mounts in them. So a guard mount that init sees
+    counts, too.
     """
     tables = [MountTable()]
     with suppress(OSError):
@@ -298,53 +301,54 @@ def _bare(config: MirrorConfig, tables: list[MountTable]) -> list[Path]:
     return [Path(each.path) for each in config.directories if not any(_hides(table, each) for table in tables)]
 
 
-def renew_writable_covers(config: MirrorConfig, folder: Path) -> list[Path]:
-    """Put a new cover over each cover that somebody has remounted writable. Returns those paths. Raises FarmError.
+def renew_writable_guard_mounts(config: MirrorConfig, folder: Path) -> list[Path]:
+    """Put a new guard mount over each guard mount that somebody has remounted writable. Returns those paths. Raises
+    FarmError.
 
-    Programs would take such a cover for the directory, and write into memory. The cover cannot simply be made read-only
-    again: the kernel refuses that while a file is open for writing.
+    Programs would take such a guard mount for the directory, and write into memory. The guard mount cannot simply be
+    made read-only again: the kernel refuses that while a file is open for writing.
     """
     table = MountTable()
     uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
-    found = [each.path for each in uppermost if _is_cover(each.mount) and "ro" not in each.options]
+    found = [each.path for each in uppermost if _is_guard_mount(each.mount) and "ro" not in each.options]
     return _hide_all(config, folder, found)
 
 
 def remounted_read_only(config: MirrorConfig) -> list[Path]:
-    """The directories whose uppermost mount is read-only, though it is not a cover."""
+    """The directories whose uppermost mount is read-only, though it is not a guard mount."""
     table = MountTable()
     uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
-    return [each.path for each in uppermost if not each.is_writable and not _is_cover(each.mount)]
+    return [each.path for each in uppermost if not each.is_writable and not _is_guard_mount(each.mount)]
 
 
-def uncover(config: MirrorConfig, folder: Path) -> None:
-    """Remove the covers, and what is mounted in `folder`: the directories are ordinary ones again.
+def unguard(config: MirrorConfig, folder: Path) -> None:
+    """Remove the guard mounts, and what is mounted in `folder`: the directories are ordinary ones again.
 
     The caller must hold the agent's lock. Raises KernelError if something stays mounted. Then `folder` must not be
     deleted: a mount in it may lead to the replicated files.
     """
     for path in config.paths:
-        unmount_all(path, _is_cover)
-    close_copies(folder)
-    if stays := [*own_mounts(folder), *filter(is_covered, config.paths)]:
+        unmount_all(path, _is_guard_mount)
+    close_replicas(folder)
+    if stays := [*own_mounts(folder), *filter(is_guarded, config.paths)]:
         raise MIRROR_STAYS_MOUNTED.error(mirror=config.name, places=" ".join(map(str, stays)))
 
 
 def _hides(table: MountTable, directory: Directory) -> bool:
-    """Whether the mounts at its path hide the backing directory: the uppermost is a cover or the mirror's own."""
+    """Whether the mounts at its path hide the backing directory: the uppermost is a guard mount or the mirror's own."""
     found = [layer.mount for layer in table.layers(Path(directory.path))]
     if directory.image_bytes and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
-        return any(map(_is_cover, found))  # On the primary the image's ext4 is mounted over the cover.
-    return bool(found) and (_is_cover(found[-1]) or found[-1].kind == FUSE_TYPE)
+        return any(map(_is_guard_mount, found))  # On the primary the image's ext4 is mounted over the guard mount.
+    return bool(found) and (_is_guard_mount(found[-1]) or found[-1].kind == FUSE_TYPE)
 
 
-def is_covered(path: Path) -> bool:
-    """Whether programs see a cover at `path`. They do not if another file system was mounted over it later."""
-    return _is_cover(top(path))
+def is_guarded(path: Path) -> bool:
+    """Whether programs see a guard mount at `path`. They do not if another file system was mounted over it later."""
+    return _is_guard_mount(top(path))
 
 
-def _is_cover(mount: Mount) -> bool:
-    return mount.source == COVER
+def _is_guard_mount(mount: Mount) -> bool:
+    return mount.source == GUARD_MOUNT
 
 
 @contextmanager
@@ -359,7 +363,7 @@ def _explained(path: Path) -> Iterator[None]:
 def _hide(folder: Path, path: Path, text: str) -> None:
     staged, inside = folder / "cover", path.relative_to("/")
     staged.mkdir(mode=0o700, exist_ok=True)
-    mount_tmpfs(COVER, staged, {inside / NOTICE: text})
+    mount_tmpfs(GUARD_MOUNT, staged, {inside / NOTICE: text})
     try:
         # Else: 1. a sandboxed service, such as farmd, starts on a primary; 2. the mirror is unmounted, but not in the
         # service's namespace; 3. the service gets ENOTCONN there until it restarts, even after the mirror's removal.
@@ -369,6 +373,7 @@ def _hide(folder: Path, path: Path, text: str) -> None:
 
 
 def _notice(config: MirrorConfig, folder: Path) -> str:
+    # `guard` knows a mount by this text, also after an upgrade: do not reword it.
     step = f"`farmctl promote {config.name}` makes this server the primary."
     if config.has_module(folder):
         step = f"A module decides which server is primary: see `farmctl module show {config.name}`."

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The third vote's store does not answer: people learn it, and farmd keeps its threads."""
+"""The tiebreaker's store does not answer: people learn it, and farmd keeps its threads."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from farmd.cluster.protocol.third_vote import ReadVote, VoteRecord, WriteVote
+from farmd.cluster.protocol.tiebreaker import ReadVote, VoteRecord, WriteVote
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.warnings import warnings
-from farmd.daemon.membership import third_vote
-from farmd.daemon.membership.third_vote import Marks, StoreChange, ThirdVoteController
+from farmd.daemon.membership import tiebreaker
+from farmd.daemon.membership.tiebreaker import Marks, StoreChange, TiebreakerController
 from farmd.findings.catalogue.changes import OLD_STORE_NEEDED
 from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
 from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
@@ -62,18 +62,18 @@ class Member:
         return True
 
 
-def keeper_of(farm: FarmConfig) -> ThirdVoteController:
-    return ThirdVoteController(
+def keeper_of(farm: FarmConfig) -> TiebreakerController:
+    return TiebreakerController(
         farm, FakeEngine(ask=AsyncMock(return_value={"boot": 1, "wanted": False})), Member(), Member(), lambda: False
     )  # type: ignore[arg-type]
 
 
 async def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = HangingStore()
-    monkeypatch.setattr(third_vote, "RenewingStore", lambda *_: store)
-    monkeypatch.setattr(third_vote, "_ANSWER_S", 0.05)
+    monkeypatch.setattr(tiebreaker, "RenewingStore", lambda *_: store)
+    monkeypatch.setattr(tiebreaker, "_ANSWER_S", 0.05)
     (tmp_path / "farm.key").write_text(KeyRing.new().render())
-    keeper = keeper_of(replace(config(tmp_path), third_vote="file:/net/votes"))
+    keeper = keeper_of(replace(config(tmp_path), tiebreaker="file:/net/votes"))
 
     async with asyncio.timeout(30), in_background(keeper.run()):
         for _ in range(40):
@@ -91,7 +91,7 @@ async def test_a_store_that_hangs_is_told_and_takes_one_thread(tmp_path: Path, m
 def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else the reload that should replace the store froze both servers."""
     store = HangingStore()
-    monkeypatch.setattr(third_vote, "_ANSWER_S", 0.05)
+    monkeypatch.setattr(tiebreaker, "_ANSWER_S", 0.05)
     keeper = keeper_of(config(tmp_path))
     before = set(threading.enumerate())
     with raises_variant(STORE_SILENT):
@@ -122,7 +122,7 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
     old, new = Marks("old", frozenset({"old"})), Marks("new", frozenset({"new"}), frozenset({"old"}))
     store: Any = Cupboard()
 
-    def server(marks: Marks) -> ThirdVoteController:
+    def server(marks: Marks) -> TiebreakerController:
         keeper = keeper_of(config())
         keeper._marks, keeper._is_needed = marks, True
         return keeper
@@ -153,10 +153,10 @@ def test_marks_are_those_of_the_keys_that_this_server_has_had(tmp_path: Path) ->
     assert marks[1].former == {marks[0].now}
 
 
-def test_a_credentials_file_with_a_mistake_is_a_problem_at_once(tmp_path: Path) -> None:
+def test_a_credentials_file_with_an_error_is_a_problem_at_once(tmp_path: Path) -> None:
     """People would learn it when the other server has failed."""
     (tmp_path / "third-vote.key").write_text("nonsense")
-    two = replace(config(), path=tmp_path / "farm.toml", third_vote="https://192.0.2.1/votes")
+    two = replace(config(), path=tmp_path / "farm.toml", tiebreaker="https://192.0.2.1/votes")
     keeper = keeper_of(two)
     with raises_variant(CREDENTIALS_MALFORMED):
         asyncio.run(keeper.run())
@@ -174,14 +174,14 @@ def test_a_store_that_only_reads_is_a_problem_and_keeps_a_server_from_leaving() 
         voice.failed.assert_not_called()  # That would ask five times a second.
         return keeper.unreachable()
 
-    assert [asyncio.run(look()) for _ in range(3)] == ["the store of the third vote", "", ""]
+    assert [asyncio.run(look()) for _ in range(3)] == ["the tiebreaker", "", ""]
     assert store.swap.call_count == 2
 
 
 def test_a_new_store_is_asked_only_after_the_peer_was_heard_to_use_it(tmp_path: Path) -> None:
     async def start(store: str, *peer_offers: int) -> str:
         """A new farmd, whose peer is silent now. Returns its problem."""
-        current = MagicMock(id=2, config=replace(config(), state_dir=tmp_path, third_vote=store))
+        current = MagicMock(id=2, config=replace(config(), state_dir=tmp_path, tiebreaker=store))
         now = report(view())
         peer = replace(now.peers[1], state=MemberState.FAILED, config_ids=tuple(map(ConfigId, peer_offers)))
         ask = AsyncMock(return_value=replace(now, peers=(now.peers[0], peer), deadline_ns=0))
@@ -208,7 +208,7 @@ async def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberS
         return {"boot": 1 if grant else next(boots), "wanted": True}
 
     engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
-    keeper = ThirdVoteController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
+    keeper = TiebreakerController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
     await keeper._serve(Cupboard())
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
 
@@ -218,7 +218,7 @@ async def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_res
     tmp_path: Path, has_engine: bool
 ) -> None:
     """Before the restart it may have told its peer that it uses the new store."""
-    old, new = (MagicMock(config=replace(config(), state_dir=tmp_path, third_vote=f"file:/{one}")) for one in "ab")
+    old, new = (MagicMock(config=replace(config(), state_dir=tmp_path, tiebreaker=f"file:/{one}")) for one in "ab")
     ask = AsyncMock(return_value=report(None))
 
     change = StoreChange(MagicMock(current=old, newest=new, serving=1 if has_engine else None), ask)
@@ -231,7 +231,7 @@ async def test_an_undo_does_not_give_the_old_store_back_to_a_server_that_has_res
 async def test_a_change_of_the_store_that_waits_says_that_the_old_store_is_still_needed(tmp_path: Path) -> None:
     whole = config()
     two = replace(whole, state_dir=tmp_path, members=whole.members[:2], voters=frozenset(map(NodeId, (0, 1))))
-    old, new = (MagicMock(id=view().config_id, config=replace(two, third_vote=f"file:/{one}")) for one in "ab")
+    old, new = (MagicMock(id=view().config_id, config=replace(two, tiebreaker=f"file:/{one}")) for one in "ab")
     change = StoreChange(MagicMock(current=old, newest=new), AsyncMock(return_value=report(view())))
 
     assert "still the old store file:/a" in str(await change.finding())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine changes in the filter: the planes of every group, and the lease."""
+"""What the engine changes in the filter: the bitmaps of every group, and the lease."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
-from farmd.model.buckets import BUCKETS, PLANE_BYTES, plane_bytes
+from farmd.model.bitmaps import Bitmaps
+from farmd.model.buckets import BITMAP_BYTES, BUCKETS, bitmap_bytes
 from farmd.model.nodes import NodeId
-from farmd.model.planes import Planes
 
 CLOCK_MONOTONIC_COARSE = 6
 """Linux's clock that advances once a tick, so its resolution is a tick's length; Python's `time` does not name it."""
@@ -19,21 +19,21 @@ CLOCK_MONOTONIC_COARSE = 6
 _STATES = tuple(int(state) for state in (lib.FARM_OWN, lib.FARM_HELD, lib.FARM_FRESH, lib.FARM_BEREFT))
 
 
-class KernelPlanes:
-    """Planes and lease of the filter."""
+class KernelBitmaps:
+    """Bitmaps and lease of the filter."""
 
     def __init__(self, pin_dir: Path) -> None:
         """Raises KernelError if no filter is pinned there."""
-        with open_pin(Map, pin_dir / "planes") as planes:
-            self._memory = planes.memory()
+        with open_pin(Map, pin_dir / "planes") as bitmaps:
+            self._memory = bitmaps.memory()
         self._words = ffi.from_buffer("uint64_t[]", self._memory, require_writable=True)
         self._renew = open_pin(Program, pin_dir / "renew")
         self._sends_on = False
         self._tick_ns = round(time.clock_getres(CLOCK_MONOTONIC_COARSE) * 1e9)
 
-    def write(self, group: int, planes: Planes) -> None:
-        """Make `planes` those of `group`. Each bucket changes in one step, but not all buckets in the same moment."""
-        _put(self._words + _place(group).start // 8, planes, self._sends_on)
+    def write(self, group: int, bitmaps: Bitmaps) -> None:
+        """Make `bitmaps` those of `group`. Each bucket changes in one step, but not all buckets in the same moment."""
+        _put(self._words + _place(group).start // 8, bitmaps, self._sends_on)
 
     def send_on(self) -> None:
         """From now on, a packet that reached only this node is sent on to the owner of its bucket."""
@@ -41,8 +41,8 @@ class KernelPlanes:
         for group in range(int(lib.FARM_GROUPS)):
             self.write(group, self.read(group))
 
-    def read(self, group: int) -> Planes:
-        """The planes that the filter has."""
+    def read(self, group: int) -> Bitmaps:
+        """The bitmaps that the filter has."""
         return decode(self._memory[_place(group)])
 
     def renew(self, deadline_boot_ns: int) -> None:
@@ -71,24 +71,24 @@ def _place(group: int) -> slice:
     return slice(group * BUCKETS, (group + 1) * BUCKETS)
 
 
-def _put(at: Any, planes: Planes, directed: bool) -> None:
+def _put(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
     """In C, because a takeover waits for it."""
-    each = (plane_bytes(plane) for plane in (planes.own, planes.held, planes.fresh, planes.bereft))
-    lib.farm_write_planes(at, *each, directed)
+    each = (bitmap_bytes(bitmap) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh, bitmaps.bereft))
+    lib.farm_write_bitmaps(at, *each, directed)
 
 
-def plane_of(owners: bytes, node: NodeId) -> int:
-    """The fast twin of `farmd.model.buckets.plane_of`: a takeover waits for it."""
+def bitmap_of(owners: bytes, node: NodeId) -> int:
+    """The fast twin of `farmd.model.buckets.bitmap_of`: a takeover waits for it."""
     if len(owners) != BUCKETS:
         raise ValueError(f"an owner map has {BUCKETS} bytes, not {len(owners)}")
-    plane = bytearray(PLANE_BYTES)
-    lib.farm_plane_of(ffi.from_buffer("uint8_t[]", plane, require_writable=True), owners, node)
-    return int.from_bytes(plane, "little")
+    bitmap = bytearray(BITMAP_BYTES)
+    lib.farm_bitmap_of(ffi.from_buffer("uint8_t[]", bitmap, require_writable=True), owners, node)
+    return int.from_bytes(bitmap, "little")
 
 
-def decode(state: bytes) -> Planes:
-    """What the filter holds, as planes: the inverse of `_put`."""
-    return Planes(*(_gather(state, bit) for bit in _STATES))
+def decode(state: bytes) -> Bitmaps:
+    """What the filter holds, as bitmaps: the inverse of `_put`."""
+    return Bitmaps(*(_gather(state, bit) for bit in _STATES))
 
 
 def _gather(state: bytes, bit: int) -> int:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the events of a story say about the copies of mirrors. Pure."""
+"""What the events of a story say about the replicas of mirrors. Pure."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from farmd.stories.book import Draft
 from farmd.stories.moments import Moment
 
 _REFUSALS = {
-    REPLICA_STALE.code: "its copy is stale",
-    REPLICA_RESTORED.code: "its copy was restored to an earlier moment",
-    REPLICA_HALF_SYNCED.code: "its copy is half-synced",
-    REPLICA_DIFFERS.code: "the last verify found that its copy differs from the other one",
-    BOTH_REPLICAS_NEW.code: "its copy is new or was given up",
+    REPLICA_STALE.code: "its replica is stale",
+    REPLICA_RESTORED.code: "its replica was restored to an earlier moment",
+    REPLICA_HALF_SYNCED.code: "its replica is half-synced",
+    REPLICA_DIFFERS.code: "the last verify found that its replica differs from the other one",
+    BOTH_REPLICAS_NEW.code: "its replica is new or was given up",
     REPLICAS_DIVERGED.code: "split brain",
 }
 """A story's few words for the refusals whose own text is long."""
 
 
 def has_caught_up(draft: Draft, moments: Sequence[Moment]) -> bool:
-    """Whether a resync of the draft's copy has ended since the story began, and since the last refused takeover."""
+    """Whether a resync of the draft's replica has ended since the story began, and since the last refused takeover."""
     own = [one for one in moments if one.node == draft.nodes[0] and draft.module in (one.module, one.mirror)]
     since_ms = max([draft.began_ms, *(one.at_ms for one in own if one.kind == ModuleEventType.REFUSED)])
     return any(one.kind == MirrorEventType.SECONDARY and one.at_ms >= since_ms for one in own)
@@ -40,7 +40,7 @@ def why_refused(refusal: Moment) -> str:
     """The cause of an event `module.refused`, in short."""
     if (code := refusal.data.get("code")) is None:
         return refusal.cause or cause_of_refusal(refusal.text)
-    # Only a refusal about the own half-synced copy says whether a snapshot of it is kept.
+    # Only a refusal about the own half-synced replica says whether a snapshot of it is kept.
     is_of_peer = code == REPLICA_HALF_SYNCED.code and "kept" not in refusal.data["values"]
     return _REFUSALS[code] if code in _REFUSALS and not is_of_peer else str(refusal.data["why"])
 

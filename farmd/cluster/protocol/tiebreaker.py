@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The third vote of two servers: a small record in a store that both reach, changed by compare-and-swap. Pure.
+"""The tiebreaker of two servers: a small record in a store that both reach, changed by compare-and-swap. Pure.
 
 Two servers that lose each other have no majority. One server may serve alone then: the one that has written its claim
 into the store, and only for as long as it goes on writing.
@@ -94,7 +94,7 @@ class StoreAgreement:
         return self.is_agreed
 
 
-class ThirdVote:
+class Tiebreaker:
     """One server's side. Every method returns what its shell must do, in order; one request at a time is under way."""
 
     def __init__(self, me: NodeId, clock_error: float) -> None:

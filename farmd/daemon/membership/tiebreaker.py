@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gets the third vote from its store, because the engine only sends datagrams. `ThirdVote` decides what to ask when."""
+"""Gets the tiebreaker's vote from its store, because the engine only sends datagrams. `Tiebreaker` decides what to ask
+when."""
 
 from __future__ import annotations
 
@@ -21,11 +22,11 @@ from farmd.cluster.engine.calls import TiebreakerVote
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import VOTE_WANTED
 from farmd.cluster.engine.settings.key_file import read_key_file
-from farmd.cluster.protocol.third_vote import (
+from farmd.cluster.protocol.tiebreaker import (
     GrantVote,
     ReadVote,
     StoreAgreement,
-    ThirdVote,
+    Tiebreaker,
     VoteCommand,
     VoteRecord,
     WriteVote,
@@ -69,7 +70,7 @@ A server without this file has never asked another store."""
 
 
 class StoreChange:
-    """Keeps two servers from asking different stores while their third vote moves.
+    """Keeps two servers from asking different stores while their tiebreaker moves.
 
     Gives `StoreAgreement` what the engine reports, and remembers the agreement over a restart.
     """
@@ -77,7 +78,7 @@ class StoreChange:
     def __init__(self, configs: LocalConfigs, report: Callable[[], Awaitable[EngineReport]]) -> None:
         self._configs, self._report = configs, report
         config = configs.current.config
-        self._me, self._store, self._path = config.me, config.third_vote, config.state_dir / _AGREED
+        self._me, self._store, self._path = config.me, config.tiebreaker, config.state_dir / _AGREED
         self._written = "" if os.path.lexists(self._path) else None
         with suppress(OSError):
             self._written = self._path.read_text(errors="replace")
@@ -89,7 +90,7 @@ class StoreChange:
     @property
     def _is_moving(self) -> bool:
         """Whether farm.toml names another store than the one in force, or none."""
-        return self._configs.newest.config.third_vote != self._store
+        return self._configs.newest.config.tiebreaker != self._store
 
     async def may_ask(self) -> bool:
         """Whether this server may ask its store for the vote now. Raises FarmError if no engine answers."""
@@ -123,10 +124,10 @@ class StoreChange:
         return (TIEBREAKER_MOVING_ALONE if is_stuck else TIEBREAKER_MOVING_UNCONFIRMED)(me=self._me.name)
 
 
-class ThirdVoteController(Controller):
-    """Gets the third vote for this node's engine. Runs on both servers of a farm of two.
+class TiebreakerController(Controller):
+    """Gets the tiebreaker's vote for this node's engine. Runs on both servers of a farm of two.
 
-    It has a loop of its own: `ThirdVote` says when to ask.
+    It has a loop of its own: `Tiebreaker` says when to ask.
     """
 
     name = "third_vote"
@@ -156,7 +157,7 @@ class ThirdVoteController(Controller):
 
     def unreachable(self) -> str:
         """Names the store if it does not answer; else ""."""
-        return "the store of the third vote" if self._error or self._write_error else ""
+        return "the tiebreaker" if self._error or self._write_error else ""
 
     def refuses_writes(self) -> bool:
         """Try a write now; call it in a thread. Raises FarmError or OSError if the store cannot even be read."""
@@ -164,7 +165,7 @@ class ThirdVoteController(Controller):
         return bool(self._write_error)
 
     def _open(self) -> RegisterStore:
-        return RenewingStore(self._config.third_vote, self._config.path.with_name(CREDENTIALS))
+        return RenewingStore(self._config.tiebreaker, self._config.path.with_name(CREDENTIALS))
 
     async def show(self) -> ControllerStatus:
         """Whether the store answers. People must know that before a failover needs it."""
@@ -172,7 +173,7 @@ class ThirdVoteController(Controller):
         findings = [moving] if (moving := await self._change.finding()) else []
         if cause:
             findings.append((TIEBREAKER_DOWN_ALONE if self._is_needed else TIEBREAKER_DOWN)(cause=cause))
-        return ControllerStatus((ThirdVoteData(store=self._config.third_vote, answers=not cause),), findings=findings)
+        return ControllerStatus((ThirdVoteData(store=self._config.tiebreaker, answers=not cause),), findings=findings)
 
     async def run(self) -> None:
         """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
@@ -189,7 +190,7 @@ class ThirdVoteController(Controller):
 
     async def _serve(self, store: RegisterStore) -> None:
         """Get the vote for one engine. Returns when another engine has started."""
-        voice = ThirdVote(self._config.me.id, self._config.timing.clock_error)
+        voice = Tiebreaker(self._config.me.id, self._config.timing.clock_error)
         first = await self._engine.call(TiebreakerVote())
         wanted = await self._asks(is_wanted=first.is_wanted)
         commands = voice.want(boot_ns(), wanted)
@@ -218,10 +219,10 @@ class ThirdVoteController(Controller):
         self._is_needed = is_wanted
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
-    async def _carry_out(self, store: RegisterStore, voice: ThirdVote, command: VoteCommand) -> list[VoteCommand]:
+    async def _carry_out(self, store: RegisterStore, voice: Tiebreaker, command: VoteCommand) -> list[VoteCommand]:
         """Carry out `command`, and return the commands that follow from the result."""
         if isinstance(command, GrantVote):
-            await self._engine.call(TiebreakerVote(command.until_ns, self._config.third_vote))
+            await self._engine.call(TiebreakerVote(command.until_ns, self._config.tiebreaker))
             return []
         try:
             answer = await self._answer(store, command)
@@ -238,7 +239,7 @@ class ThirdVoteController(Controller):
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
                 return self._asking.result()
             self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
-        raise no_answer(self._config.third_vote, f"no answer came within {_ANSWER_S:g} s")
+        raise no_answer(self._config.tiebreaker, f"no answer came within {_ANSWER_S:g} s")
 
     def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
         if isinstance(command, ReadVote):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the files in a mirror's folder say about this node's copy. They can be read while no agent runs."""
+"""What the files in a mirror's folder say about this node's replica. They can be read while no agent runs."""
 
 from __future__ import annotations
 
@@ -15,33 +15,33 @@ from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, RecordDamaged
 from farmd.trees.beneath import SuppressGone, regular_file
 
 BEFORE = "receiver/before"
-"""The file with the copy's record from before a resync. While it holds a record, the copy is still unchanged.
+"""The file with the replica's record from before a resync. While it holds a record, the replica is still unchanged.
 
-The receiving process empties the file before its first change to the copy.
+The receiving process empties the file before its first change to the replica.
 """
 SNAPSHOT = "snapshot"
-"""The file with the record of the copy's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
+"""The file with the record of the replica's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
 UNTRUSTED = "receiver/untrusted"
-"""This flag says that the copy's disk has failed a read or a write.
+"""This flag says that the replica's disk has failed a read or a write.
 
-The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole copy
-from the disk and made it equal.
+The agent or the receiving process (`cext/mirror/syncs.c`) sets it. It is cleared when a resync has read the whole
+replica from the disk and made it equal.
 """
 MUST_COMPARE_ALL = "repairing"
 """While this flag is set, the next resync must compare everything.
 
-`directories.flag_uncovered_copies` sets it, and so does the agent in four cases:
+`directories.flag_unguarded_replicas` sets it, and so does the agent in four cases:
 
 - during a repair, because the activity log does not name half-repaired files;
-- at its start, if programs may have written to this node's copy without the mirror: a directory has no cover now, or
-  the flag `covers.BYPASSED` says that such writes were possible earlier;
+- at its start, if programs may have written to this node's replica without the mirror: a directory has no guard mount
+  now, or the flag `guard_mounts.BYPASSED` says that such writes were possible earlier;
 - while it waits for the data path to mark everything as out of sync in the activity log's journal;
 - in place of writing that mark, if a killed data path may still write the journal once more.
 """
 VERIFY_FINDING = "verified"
-"""This flag is set if the last verify found differences between the copies, or could not compare all files.
+"""This flag is set if the last verify found differences between the replicas, or could not compare all files.
 
-Despite the file's name, the flag is clear after a verify that found the copies equal. `FlagFile.detail` holds the
+Despite the file's name, the flag is clear after a verify that found the replicas equal. `FlagFile.detail` holds the
 counts as JSON (`farmd.mirror.node.replication.last_verify`). A repair or a resync that has compared everything clears
 it, too.
 """
@@ -76,9 +76,9 @@ def retired_snapshot(directory: Directory, folder: Path) -> Path:
 
 
 def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
-    """What people must know about the copy that a removal leaves, as sentences that each begin with ". ".
+    """What people must know about the replica that a removal leaves, as sentences that each begin with ". ".
 
-    Raises Refused for a half-synced copy, unless `force`: after the removal it would look like a consistent copy.
+    Raises Refused for a half-synced replica, unless `force`: after the removal it would look like a consistent replica.
     """
     record = _if_readable(folder / "record")
     has_snapshot = (folder / SNAPSHOT).exists()
@@ -92,23 +92,23 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         said.append(f"Warning: {REMOVAL_LEAVES_MIXTURE.text}")
     elif record.peer_stale:
         said.append(
-            "Warning: this may be the only current copy, because the other node was not in sync with it. "
+            "Warning: this may be the only current replica, because the other node was not in sync with it. "
             "Save these files before you set the mirror up again: a resync may overwrite them"
         )
     if not is_mixed and (record.peer_stale or not record.was_primary):  # A claim that was denied leaves `peer_stale`.
-        said.append("If the other node has been primary without this one, this copy lacks what was written there")
+        said.append("If the other node has been primary without this one, this replica lacks what was written there")
     if FlagFile(folder / UNTRUSTED).is_set:
-        said.append("Warning: the disk of this copy has failed a read or a write, so files may be damaged")
+        said.append("Warning: the disk of this replica has failed a read or a write, so files may be damaged")
     if FlagFile(folder / VERIFY_FINDING).is_set:
-        said.append("Warning: the last verify found differences between the copies, or could not compare all files")
+        said.append("Warning: the last verify found differences between the replicas, or could not compare all files")
     if has_snapshot:
         places = ", ".join(str(retired_snapshot(each, folder)) for each in config.directories)
-        said.append(f"A snapshot of the copy's last consistent state stays in {places}, until you delete it")
+        said.append(f"A snapshot of the replica's last consistent state stays in {places}, until you delete it")
     return "".join(f". {each}" for each in said)
 
 
 def has_generation(folder: Path) -> bool:
-    """Whether `folder` has a mirror whose copy might count as newer than that of a new mirror. True if in doubt."""
+    """Whether `folder` has a mirror whose replica might count as newer than that of a new mirror. True if in doubt."""
     if not ((folder / FILE).exists() and (folder / "record").exists()):
         return False
     with suppress(OSError, RecordDamaged):
