@@ -90,8 +90,7 @@ async def ask(
     client: str = "",
     within_s: float | None = None,
 ) -> Answer[Any]:
-    """Ask farmd as the bearer of `session`, or as an unauthenticated client from the address `client`. Raises
-    FarmError."""
+    """Ask farmd as the bearer of `session`, or as an unauthenticated client at `client`. Raises FarmError."""
     headers = {"Authorization": f"Bearer {session}"} if session else {}
     headers |= {"Farmd-Client": client} if client else {}
     headers |= {"Farmd-Within": f"{within_s:g}"} if within_s else {}

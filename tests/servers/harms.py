@@ -297,8 +297,7 @@ def _use_other_replica(it: Victims, node: str) -> None:
 
 
 def _unmounted(it: Victims, node: str) -> None:
-    """An administrator unmounts the primary's directories, lazily if they are busy, and then the secondary's guard
-    mounts."""
+    """An administrator unmounts the primary's directories, lazily if they are busy, then the standby's guard mounts."""
     unmount = 'for each; do umount "$each" || umount -l "$each"; done'
     for each, words in ((node, "was unmounted by somebody"), (other(node), "was unguarded")):
         for one in it.each():
@@ -312,8 +311,7 @@ def _unmounted(it: Victims, node: str) -> None:
 
 
 def _early(it: Victims, node: str) -> None:
-    """The application is started on the secondary: by hand, at boot, and by hand after an `umount` of the guard
-    mounts."""
+    """The application is started on the standby: by hand, at boot, or by hand after an `umount` of the guard mounts."""
     lab, there, units = it.lab, other(node), it.units.values()
 
     def is_ended() -> bool:

@@ -73,8 +73,7 @@ def unavailable(state: State, now_ns: int, members: frozenset[NodeId], view_inte
 def worse_nodes(
     penalties: Mapping[NodeId, int], drained: frozenset[NodeId], out: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """`unavailable` for one group. `penalties` has the members with a weight; the adopted view marks as unavailable
-    those in `out`."""
+    """`unavailable` for one group. `penalties` has the members with a weight; `out` those that are unavailable now."""
     able = frozenset(penalties)
     serving = able - drained
     least = min((penalties[node] for node in serving), default=0)

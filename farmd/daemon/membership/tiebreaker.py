@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gets the tiebreaker's vote from its store, because the engine only sends datagrams. `Tiebreaker` decides what to ask
-when."""
+"""Gets the tiebreaker's vote from its store: the engine only sends datagrams. `Tiebreaker` decides what to ask when."""
 
 from __future__ import annotations
 

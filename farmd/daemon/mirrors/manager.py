@@ -364,8 +364,7 @@ class Mirrors(Controller):
         return answer
 
     async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
-        """Remove the mirror's folder and guard mounts. The files in its directories stay. `force`: see
-        `check_removal`."""
+        """Remove the mirror's folder and guard mounts. Its replica's files stay. `force`: see `check_removal`."""
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)

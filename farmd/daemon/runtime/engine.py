@@ -310,8 +310,7 @@ class EngineSupervisor(EngineClient):
             await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
-        """Have an engine of another release succeeded. False: it serves on, for it is ours, or no successor took
-        over."""
+        """Replace an engine of another release. False: it serves on, for it is ours, or no successor took over."""
         if version == __version__ or self._has_renewed:
             return False
         self._has_renewed = True

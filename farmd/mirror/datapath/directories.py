@@ -127,8 +127,7 @@ def guard_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
 
 
 def _guard_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
-    """Guard one mirror's directories. If that fails, set the flag BYPASSED: programs can write to the replica
-    unseen."""
+    """Guard one mirror's directories. If that fails, set BYPASSED: programs can write to the replica unseen."""
     try:
         config = reader.load_or_recall(folder)
     except FarmError:

@@ -200,8 +200,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 
 
 def _how_to_choose(agent: Agent) -> str:
-    """Advice for when nobody is primary and the replicas differ. Following it loses no write, whichever replica is
-    right."""
+    """Advice if nobody is primary and the replicas differ. Following it loses no write, whichever replica is right."""
     last = agent.core.record.history[-1].node
     return (
         "farmd cannot know which replica is right. First copy both versions of each differing file out of the mirror: "

@@ -155,8 +155,7 @@ class DiskHangs:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaTouched:
-    """Programs may have written to the replica without the mirror: its guard mount was gone, or `guard_mounts.BYPASSED`
-    is set."""
+    """Programs may have written to the replica without the mirror: its guard mount was gone, or BYPASSED is set."""
 
     path: str
 

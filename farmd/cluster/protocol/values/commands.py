@@ -66,8 +66,7 @@ class Remember:
 
 @dataclass(frozen=True, slots=True)
 class WantVote:
-    """Get the tiebreaker's vote for this node, and keep it. If not `wanted`: end the grant (`Node.vote`), then free
-    it."""
+    """Get the tiebreaker's vote, and keep it. If not `wanted`: end the grant (`Node.vote`), then free it."""
 
     wanted: bool
 

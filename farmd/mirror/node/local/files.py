@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what an agent works with: first its lock, then its record, then the backing directories below their guard
-mounts."""
+"""Opens what an agent works with: its lock, then its record, then the backing directories below their guard mounts."""
 
 from __future__ import annotations
 

@@ -93,8 +93,7 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Both replicas are equal: begin an empty journal, and clear the flags MUST_COMPARE_ALL, BYPASSED,
-        UNTRUSTED."""
+        """Both replicas are equal: begin an empty journal, and clear MUST_COMPARE_ALL, BYPASSED, UNTRUSTED."""
         clear(self.path, self.owner)
         self.has_unsynced_data = False
         self.clear_must_compare_all()
