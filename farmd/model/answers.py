@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
-from farmd.model.explanation import BitmapsData, Explanation, ProofData  # noqa: F401
+from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
 from farmd.model.storydata import StoryData
 from farmd.model.sync import SyncData
 

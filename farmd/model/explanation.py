@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 
-class BitmapsData(TypedDict):
+class PlanesData(TypedDict):
     """In which bitmaps of the answering node the bucket is."""
 
     own: bool
@@ -44,5 +44,5 @@ class Explanation(TypedDict):
     group: str
     owner: str | None
     why: str
-    planes: BitmapsData
+    planes: PlanesData
     proof: ProofData | None

@@ -175,7 +175,9 @@ class World:
             placement=file.placement,
             weights=(table,) * len(file.groups),
             timing=file.timing,
-            copies={group: frozenset({NodeId(1), NodeId(2)}) for group in range(len(file.groups)) if self.farm.fenced},
+            replicas={
+                group: frozenset({NodeId(1), NodeId(2)}) for group in range(len(file.groups)) if self.farm.fenced
+            },
             profile=self.farm.profile,
         )
 

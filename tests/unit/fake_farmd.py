@@ -36,7 +36,7 @@ from farmd.model.answers import (
     RuleData,
     ViewData,
 )
-from farmd.model.explanation import BitmapsData, Explanation, ProofData
+from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.nodes import SILENT, MemberChange
 from farmd.model.question import PacketKind, Question
 
@@ -182,7 +182,7 @@ class FakeFarmd(ServerBackend):
             group="default",
             owner="node2",
             why="view 12 (started), weights: node1 100, node2 100, node3 100",
-            bitmaps=BitmapsData(own=False, held=True, fresh=False),
+            planes=PlanesData(own=False, held=True, fresh=False),
             proof=ProofData(node="node1", verdict="drop", reason="not-owner", sent_to=None, agrees=self.agrees),
         )
 

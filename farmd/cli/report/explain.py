@@ -15,7 +15,7 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import FILTER_DISAGREES
 from farmd.findings.catalogue.usage import BAD_ENDPOINT, BAD_PROTOCOL, PORT_OUT_OF_RANGE, SERVICE_PORT_MISSING
 from farmd.model.buckets import BUCKETS
-from farmd.model.explanation import BitmapsData, Explanation
+from farmd.model.explanation import Explanation, PlanesData
 from farmd.model.question import PacketKind
 from farmd.model.rules import Affinity, Protocol, at_port
 
@@ -168,6 +168,6 @@ def _line(name: str, text: str) -> str:
     return f"  {name:<8}  {text}"
 
 
-def _bitmaps(bitmaps: BitmapsData) -> str:
+def _bitmaps(bitmaps: PlanesData) -> str:
     held = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
     return f"bucket is {' and '.join(held)}" if held else "bucket is neither owned nor held"

@@ -21,7 +21,7 @@ from farmd.findings.catalogue.api import (
 )
 from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.buckets import BUCKETS
-from farmd.model.explanation import BitmapsData, Explanation, ProofData
+from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.nodes import NodeId
 from farmd.model.question import PacketKind, Question
 from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
@@ -186,8 +186,8 @@ def _key_text(case: _Case, question: Question) -> str:
     return client
 
 
-def _bits(bitmaps: Bitmaps, bucket: int) -> BitmapsData:
-    return BitmapsData(
+def _bits(bitmaps: Bitmaps, bucket: int) -> PlanesData:
+    return PlanesData(
         own=bool(bitmaps.own >> bucket & 1),
         held=bool(bitmaps.held >> bucket & 1),
         fresh=bool(bitmaps.fresh >> bucket & 1),
@@ -229,7 +229,7 @@ def _prove(
     config: FarmConfig,
     case: _Case,
     probe: Callable[[bytes], Probe],
-    bits: BitmapsData,
+    bits: PlanesData,
     owner: NodeId | None,
     *,
     lease_valid: bool,
@@ -248,7 +248,7 @@ def _prove(
     )
 
 
-def _sent_on(expected: tuple[Verdict, ...], bits: BitmapsData, *, foreign: bool) -> tuple[Verdict, ...]:
+def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
     """The expected verdicts in delivery `directed`: the filter forwards to the owner or a holder what it would drop."""
     if Verdict.DROP not in expected:
         return expected
@@ -257,7 +257,7 @@ def _sent_on(expected: tuple[Verdict, ...], bits: BitmapsData, *, foreign: bool)
     return (Verdict.TX,) if foreign else expected
 
 
-def _expected(case: _Case, bits: BitmapsData, lease_valid: bool) -> tuple[Verdict, ...]:
+def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
     """The verdicts that the filter may give. While a bucket moves, they depend on sockets that we do not know."""
     moving = bits["fresh"] or bits["held"]
     if not lease_valid or case.lost:
