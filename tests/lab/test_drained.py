@@ -238,8 +238,8 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
         assert 0 < there < len(waiting)
         session = Session(farm.lab.api("node2").path)
         draining = stack.enter_context(ThreadPoolExecutor()).submit(drain, session, "node2", timeout=2 * PATIENCE_S)
-        time.sleep(4)  # The new deadline is over when it comes into force.
-        rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 4\n"))
+        time.sleep(10)  # The new deadline is over when it comes into force.
+        rewrite(farm, NODES, replaced("[farm]\n", "[farm]\ndrain_deadline_s = 10\n"))
         reload(farm, NODES)
         draining.result()
         assert f"node2 has cut {there} connections" in capsys.readouterr().err
@@ -247,7 +247,7 @@ def test_the_deadline_of_a_drain_resets_clients_that_only_wait(
         for one in select(waiting, [], [], 0)[0]:
             with pytest.raises(ConnectionResetError):
                 one.recv(1)
-        assert "cut after 4 s" in farm.lab.api("node3").leave(within_s=30).data["text"]
+        assert "cut after 10 s" in farm.lab.api("node3").leave(within_s=30).data["text"]
 
 
 @pytest.mark.rotates(3, group="variants")
