@@ -65,7 +65,7 @@ def _early(self: World, name: NodeId, gap_ns: int) -> bool:
     def end() -> None:
         if host.node is node:
             self.crash(name)
-            self.import_state(host, boots, written)
+            self.inherit(host, boots, written)
 
     self.at(self.now_ns + gap_ns, end)
     return True
