@@ -485,7 +485,7 @@ def main() -> None:
     """Entry point of the engine process."""
     parser = argparse.ArgumentParser(prog="farm-engine", description="The membership engine; started by farmd.")
     parser.add_argument("--config", type=Path, required=True)
-    parser.add_argument(OPTION, type=int, help=argparse.SUPPRESS)
+    parser.add_argument(OPTION, dest="successor", type=int, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     try:
         newest = KeyedConfig.load(arguments.config)

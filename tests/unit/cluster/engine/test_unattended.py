@@ -174,7 +174,7 @@ async def test_it_stays_where_a_database_runs(
 ) -> None:
     """No daemon could hand it over, so nobody would serve it."""
     monkeypatch.setattr(unattended, "is_spared", lambda _: True)
-    monkeypatch.setattr(FarmConfig, "copies", {1: frozenset({1, 2})} if has_database else {})
+    monkeypatch.setattr(FarmConfig, "replicas", {1: frozenset({1, 2})} if has_database else {})
     filter_ = Filter()
 
     config = alone(tmp_path)

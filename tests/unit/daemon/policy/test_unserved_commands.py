@@ -66,7 +66,7 @@ def test_a_new_gateway_must_answer_in_profile_available(monkeypatch: pytest.Monk
     monkeypatch.setattr("farmd.daemon.changes.host_rules.interfaces", MagicMock())
     monkeypatch.setattr("farmd.daemon.changes.host_rules.address_faults", lambda _: ())
     monkeypatch.setattr("farmd.daemon.changes.host_rules.setup.vip_faults", lambda _: {})
-    monkeypatch.setattr("farmd.daemon.changes.host_rules.reachable", asked := AsyncMock(return_value=False))
+    monkeypatch.setattr("farmd.daemon.changes.host_rules.gateway_answers", asked := AsyncMock(return_value=False))
     new = replace(AVAILABLE, gateway=GATEWAY + 1)
     assert [fault.subject for fault in host_faults(new, AVAILABLE)] == ["gateway 10.77.0.2"]
     assert list(host_faults(replace(new, profile=Profile.EXCLUSIVE), AVAILABLE)) == []
