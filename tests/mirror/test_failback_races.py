@@ -80,11 +80,6 @@ class HookedPair(LogPair):
         for name in names[1:]:
             os.link(self.mount / names[0], self.mount / name)
 
-    def settle_and_part(self) -> None:
-        self.fail_back()
-        self.await_empty_log()
-        self.part()
-
     def fail_over(self, command: str) -> Bitmap:
         """The primary runs `command` while paired. Its peer never gets that, and takes over. Returns the old log."""
         self.fail_back()
@@ -139,7 +134,7 @@ def marking(path: Path, kind: ExtentKind) -> Bitmap:
 @pytest.mark.parametrize("name", "ab")
 def test_a_file_in_the_targets_log_loses_a_name(pair: HookedPair, name: str) -> None:
     pair.linked("ab")
-    pair.settle_and_part()
+    pair.part_in_sync()
     poke(pair.copy / "a", 5, b"never sent")
     pair.shell_before("_send_names", f"rm {name}")
     with (pair.copy / "a").open():  # so the kernel knows a name of it
@@ -151,7 +146,7 @@ def test_a_file_in_the_targets_log_loses_a_name(pair: HookedPair, name: str) -> 
 def test_the_name_goes_by_which_a_linked_file_is_to_be_sent(pair: HookedPair, names: str, is_new: bool) -> None:
     if not is_new:
         pair.linked("a")
-    pair.settle_and_part()
+    pair.part_in_sync()
     pair.linked("a" + names)
     (pair.mount / "a").rename(pair.mount / "x")  # The log names all names now, so the first round sends the file.
     (pair.mount / "x").rename(pair.mount / "a")
@@ -161,7 +156,7 @@ def test_the_name_goes_by_which_a_linked_file_is_to_be_sent(pair: HookedPair, na
 
 def test_the_name_goes_by_which_contents_are_to_be_sent(pair: HookedPair) -> None:
     pair.linked("ba")
-    pair.settle_and_part()
+    pair.part_in_sync()
     os.truncate(pair.mount / "a", 5000)
     pair.before("send_differing", f"subprocess.run([b'rm', {bytes(pair.mount)!r} + b'/' + args[1]], check=True)")
     pair.check()
@@ -173,7 +168,7 @@ def test_a_changed_file_loses_one_of_three_names(pair: HookedPair, is_fifo: bool
     os.mkfifo(first) if is_fifo else first.write_bytes(os.urandom(SIZE))
     for name in "ba":
         os.link(first, pair.mount / name)
-    pair.settle_and_part()
+    pair.part_in_sync()
     os.chmod(pair.mount / "a", 0o600) if is_fifo else os.truncate(pair.mount / "a", 5000)
     pair.shell_before("_send_names", "rm c")
     pair.check()
@@ -183,7 +178,7 @@ def test_a_changed_file_takes_the_name_of_another_with_as_many_names(pair: Hooke
     """The target takes the file that it still has there for the changed one, and writes into it."""
     for names in ("ab", "cd", "ef"):
         pair.linked(names)
-    pair.settle_and_part()
+    pair.part_in_sync()
     poke(pair.mount / "a", 5, b"changed")
     pair.shell_before("_send_names", "rm c e; mv a c; mv b e")
     pair.check()
@@ -195,7 +190,7 @@ def test_a_name_that_waits_for_the_next_round_does_not_prove_the_log_wrong(tmp_p
     with pair:
         pair.linked("cba")
         pair.linked("pqr")
-        pair.settle_and_part()
+        pair.part_in_sync()
         (pair.mount / "r").rename(pair.mount / "c")
         poke(pair.mount / "a", 5, b"changed")
         pair.check()
@@ -316,7 +311,7 @@ def test_what_was_moved_is_not_sent_while_changes_are_frozen(tmp_path: Path, wha
                 os.link(pair.mount / "folder/file", pair.mount / name)
         pair.await_acks()
         pair.part()
-        pair.settle_and_part()
+        pair.part_in_sync()
         if what == "linked file":
             poke(pair.mount / "a", 0, os.urandom(SIZE))
         (pair.mount / ("folder" if what == "folder" else "folder/file")).rename(pair.mount / "moved")
@@ -340,7 +335,7 @@ def test_a_folder_that_the_target_lacks_is_sent(pair: HookedPair, is_file: bool)
     """The log is wrong. The resync must not fail at the same file each time."""
     (pair.mount / "sub").mkdir()
     (pair.mount / "sub/old").write_text("old")
-    pair.settle_and_part()
+    pair.part_in_sync()
     (pair.mount / "sub/new").write_text("new")
     shutil.rmtree(pair.copy / "sub")
     if is_file:
@@ -365,7 +360,7 @@ def test_an_extended_attribute_goes_while_it_is_read(pair: HookedPair) -> None:
 def test_a_file_takes_the_place_of_a_folder_that_is_being_compared(pair: HookedPair) -> None:
     (pair.mount / "sub").mkdir()
     (pair.mount / "sub/file").touch()
-    pair.settle_and_part()
+    pair.part_in_sync()
     pair.shell_before("stat", "rm -r sub; touch sub")
     script = (pair.scripts / "stat").rename(pair.scripts / "later")
     pair.before("_send_names", f"os.rename({str(script)!r}, {str(pair.scripts / 'stat')!r})")
