@@ -442,7 +442,7 @@ class ModuleSupervisor:
         """Clients come after the first good look of every check, and go at the first bad one."""
         good, bad = self.checks.verdict()
         if not self.machine.serves:
-            wanted, reason = False, self._cause or f"the module is {self.state}"
+            wanted, reason = False, self._cause or "its application is not running"
         elif good is None:
             return  # Not known yet: a restart of farmd must not move clients.
         elif not good:

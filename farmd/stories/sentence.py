@@ -160,6 +160,8 @@ def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Sto
     if share is not None and share.serves:
         lasted = outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))
         return _ending(story, f"It was healthy again after {lasted}")
+    if draft.module in down and ModuleEventType.HANDS_OVER not in kinds:  # That takeover may be under way.
+        story = _ending(story, f"Nobody served {draft.module} afterwards")
     if kinds & set(_FOR_GOOD):
         return _ending(story, f"Fix that, then run `farmctl module start {draft.module}`", needs_help=True)
     if ModuleEventType.HANDS_OVER in kinds:

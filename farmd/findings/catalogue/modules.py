@@ -27,7 +27,7 @@ MODULE_WAITS = error(
 )
 MODULE_WAITS_WITH_REMEDY = MODULE_WAITS.variant(remedy="{remedy}")
 MODULE_WAITS_TO_RETRY = MODULE_WAITS.variant(
-    remedy="Fix that here, then it starts by itself; see `farmctl module output {module}`", runbook="module-restarts"
+    remedy="Fix that, then it starts by itself; see `farmctl logs {module}` and the journal of its services"
 )
 NOT_IN_FORCE = "other nodes have a different version of it"
 MODULE_NOT_IN_FORCE = warning(

@@ -226,7 +226,7 @@ MODULE_DID_NOT_START = MODULE_FAILED.variant(
     severity=Severity.REFUSAL,
     about="module {module}",
     text="{cause}",
-    remedy="Fix that, then run `farmctl module start {module}`; see `farmctl module output {module}`",
+    remedy="Fix that, then run `farmctl module start {module}`; see `farmctl logs {module}`",
     raises=FarmError,
 )
 MODULE_TIMED_OUT = refusal(

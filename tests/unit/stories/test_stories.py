@@ -704,6 +704,8 @@ def test_no_node_is_said_to_take_clients_that_it_cannot_serve() -> None:
     book, moments = hear("node1", KILLED)
     assert "served its clients" in compose(book.drafts[0], moments).text
     assert "served its clients" not in compose(book.drafts[0], moments, ["web"]).text
+    unmended = [one for one in moments if not one.serves]
+    assert "Nobody served web afterwards" in compose(book.drafts[0], unmended, ["web"]).text
     for node in ("node2", "node3"):
         moments.append(Moment(node, moments[0].at_ms + 50, "service.lost", "", {"group": "web"}))
     assert "served its clients" not in compose(book.drafts[0], moments).text
