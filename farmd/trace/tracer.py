@@ -77,8 +77,9 @@ def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
         places = ClientPlaces(config, daemon, time.monotonic_ns)
         names = types.enumerators("skb_drop_reason")
         sampler = Sampler(config, places, names)
-        emit(_start(config, modes, headers))
         before = _counters(daemon)
+        tap.read(0)  # What came during the compilation is not in the summary's counts.
+        emit(_start(config, modes, headers))
         pace = _watch(probes, tap, sampler, options, emit, pcap)
         emit(_summary(probes, tap, pace, before, _counters(daemon)))
 

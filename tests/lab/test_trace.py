@@ -130,7 +130,9 @@ def test_samples_agree_with_the_filters_own_counters(calm_farm: Farm) -> None:
         sampled[event["rule"], event["reason"]] = sampled.get((event["rule"], event["reason"]), 0) + 1
     # The filter counts for all VIPs, also the nodes' probes of the other one.
     counted = [each for each in summary["counted"] if (each["rule"] or "").startswith("web4-")]
-    assert sampled == {(each["rule"], each["reason"]): each["packets"] for each in counted}
+    wanted = {(each["rule"], each["reason"]): each["packets"] for each in counted}
+    for key in sampled.keys() | wanted.keys():  # A probe's two packets may come just as the trace begins or ends.
+        assert abs(sampled.get(key, 0) - wanted.get(key, 0)) <= 2 * (key[1] == "accept-own"), (sampled, wanted)
     assert sum(sampled.values()) > 20
 
 
