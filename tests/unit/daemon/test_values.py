@@ -618,7 +618,7 @@ def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_m
     assert found["text"].endswith(": it does not start until you say which server has the right files")
     assert found["next_step"] == "Run `farmctl promote shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
-    assert found["next_step"].startswith("Fix that here")  # Else people would wait for ever.
+    assert found["next_step"].startswith("Fix that, then")  # Else people would wait for ever.
     (found,) = module_problems([{**shop, "trouble": "stopped for good"}])
     assert found["next_step"] == "Run `farmctl promote shop` there"
 
