@@ -140,9 +140,14 @@ def takeover_of(observer: Observer, node: str, fault_ns: int) -> Takeover:
 
 
 def last_answer_ms(observer: Observer, node: str, fault_ns: int) -> float:
-    """How long after the fault `node` gave its last answer, so far; 0 if it gave none."""
+    """How long after the fault `node` last answered a new SYN, so far; 0 if it answered none.
+
+    A repeated answer does not count. If the filter closes in the middle of a handshake, the kernel sends its SYN-ACK
+    again a second later, with no packet let in.
+    """
     mac = observer.plan.host(node).links[0].mac
-    times = [at for one in observer.asked(fault_ns) for at, by in one.answers if by == mac]
+    answered = [one for one in observer.asked(fault_ns) if mac in one.answered_by]
+    times = [min(at for at, by in one.answers if by == mac) for one in answered]
     return max(0.0, (max(times, default=fault_ns) - fault_ns) / 1e6)
 
 
