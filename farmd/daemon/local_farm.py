@@ -49,6 +49,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
 from farmd.host.frames import reach
@@ -99,6 +100,8 @@ class LocalFarm:
         )
         self._eligibility = Eligibility(config, engine)
         daemon.add(self._eligibility)
+        self._weights = OwnWeights(config, engine, self._eligibility)
+        daemon.add(self._weights)
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         daemon.add(CloneMonitor(configs, emit))
@@ -108,7 +111,7 @@ class LocalFarm:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
         self._modules = ModuleManager(
-            config, engine, self._eligibility, daemon, nodes, filter_, keys, module_routes.paths
+            config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, module_routes.paths
         )
         daemon.add(self._modules)
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))

@@ -142,6 +142,15 @@ class ProblemData(TypedDict):
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
 
 
+class WeightLimitData(TypedDict):
+    """A weight of this node that farmd has lowered. `ceiling` is the weight that people have set."""
+
+    group: str
+    weight: int
+    ceiling: int
+    reason: str
+
+
 class ConditionData(TypedDict):
     """What must hold for the answering node to serve a group."""
 
@@ -437,6 +446,7 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    weight_limits: NotRequired[list[WeightLimitData]]
     conditions: NotRequired[list[ConditionData]]
     bgp: NotRequired[list[BgpData]]
     probes: NotRequired[list[ProbeData]]

@@ -35,6 +35,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
 from farmd.findings.catalogue.module_commands import (
@@ -108,6 +109,7 @@ class ModuleManager(Controller):
         config: FarmConfig,
         engine: EngineSupervisor,
         eligibility: Eligibility,
+        weights: OwnWeights,
         daemon: DaemonContext,
         nodes: ClusterNodes,
         filter_: Filter | None,
@@ -130,6 +132,7 @@ class ModuleManager(Controller):
             config,
             engine,
             eligibility,
+            weights,
             self._pairs,
             self._emit_about,
             lambda name, can: self._supervisors[name].note_others(can=can),

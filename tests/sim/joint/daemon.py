@@ -51,7 +51,9 @@ class SimDaemon:
         eligibility = Eligibility(config, engine)
         eligibility.report(config.groups[-1].index, MODULE, unknown("farmd has just started"))
         pairs = {}
-        self.shares = shares = ModuleShares(config, engine, eligibility, pairs, lambda *_, **__: None, lambda *_: None)
+        self.shares = shares = ModuleShares(
+            config, engine, eligibility, None, pairs, lambda *_, **__: None, lambda *_: None
+        )
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
         self.keeper = ModuleSupervisor(
             module,

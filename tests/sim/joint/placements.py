@@ -21,6 +21,7 @@ from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.daemon.runtime.weights import OwnWeights
 from tests.sim.joint.daemon import NAME, SimEngine
 from tests.sim.joint.process import call, running
 from tests.sim.joint.server import JointWorld, Server, SimService, here
@@ -112,9 +113,12 @@ class _Daemon:
         events = SimpleNamespace(note=lambda *_: None, last_id=0)
         context = SimpleNamespace(emit=partial(server.tell, "farmd"), events=events, controllers=[], launcher=None)
         self.eligibility = Eligibility(server.config, engine)
-        self.modules = manager.ModuleManager(server.config, engine, self.eligibility, context, None, None, _FOLDER)
+        weights = OwnWeights(server.config, engine, self.eligibility)
+        self.modules = manager.ModuleManager(
+            server.config, engine, self.eligibility, weights, context, None, None, _FOLDER
+        )
         self.paths = shared_paths.SharedPaths(server.config, KeyRing.new(), engine, self.eligibility, context)
-        self._controllers = self.eligibility, self.modules, self.paths
+        self._controllers = self.eligibility, weights, self.modules, self.paths
         for controller in self._controllers:
             process.start(controller.run())
 
