@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from farmd.base.errors import ConfigError
 from farmd.config.module.values import (
     CHECK_KEYS,
+    Balance,
     CheckKind,
     CheckPhase,
     ModuleAction,
@@ -124,6 +125,8 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         ),
         shared=tuple(table.value() for table in file.shared),
         agents=agents,
+        balance=file.balance,
+        access_logs=file.access_log,
     )
 
 
@@ -254,6 +257,7 @@ def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from shared_errors([table.value() for table in file.shared], None)
     yield from _pair_errors(file)
     yield from _light_errors(file)
+    yield from _balance_errors(file)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)
@@ -339,6 +343,13 @@ def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
         if sum(map(bool, (hook.on, hook.instance, hook.group))) > 1:
             cause = 'a hook has only one of "on", "instance" and "group"'
             yield ValidationError(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
+
+
+def _balance_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    for key, is_set in (("balance", file.balance is Balance.LOAD), ("access_log", bool(file.access_log))):
+        if is_set and file.mode is not ModuleMode.FARM:
+            step = "Remove it: one node has all clients."
+            yield ValidationError((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
 
 
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:

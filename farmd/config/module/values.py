@@ -53,6 +53,15 @@ class AllFail(StrEnum):
     """Nobody serves them: a balancer or a person in front sees at once that the service is down."""
 
 
+class Balance(StrEnum):
+    """What decides a node's share of a group's clients."""
+
+    LOAD = "load"
+    """Its weight is the ceiling: a node that is clearly slower than its peers, or fails its clients, gets less."""
+    FIXED = "fixed"
+    """Its weight, whatever its clients get."""
+
+
 class CheckKind(StrEnum):
     """What a check looks at; also the class of its resource `class.id`."""
 
@@ -340,6 +349,9 @@ class ModuleConfig:
     failback_delay_s: float = 0.0
     hooks: tuple[ModuleHook, ...] = ()
     agents: tuple[OcfAgent, ...] = ()
+    balance: Balance = Balance.FIXED
+    access_logs: tuple[Path, ...] = ()
+    """Where its application logs the status of each HTTP request."""
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:
