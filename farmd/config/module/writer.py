@@ -42,6 +42,8 @@ FIRST = """\
 # `farmctl module check {name}/` names every error, `farmctl module add {name}/` puts it in force.
 
 services = ["{name}"]                     # systemd units: started in this order, stopped in reverse, watched
+balance = "load"                        # a slow or failing node gets fewer clients; "fixed": only weights count
+#access_log = "/var/log/{name}/access.log"
 
 # An address that all nodes share, and what clients want from it. Without them the module just runs everywhere.
 #[[vip]]
