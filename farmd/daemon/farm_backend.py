@@ -59,7 +59,7 @@ from farmd.model.answers import (
     TrafficData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import LEAVE_WITHIN_S, MemberChange, MemberState, Role
+from farmd.model.nodes import MemberChange, MemberState, Role
 from farmd.model.question import Question
 
 _LEAST_BYTES = 16 << 20
@@ -205,8 +205,6 @@ class DaemonBackend(ServerBackend):
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
-        elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
-            text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
         return await self._command(text, Ready(target.id))
 
     async def _command(self, text: str, request: MemberRequest) -> Operation:

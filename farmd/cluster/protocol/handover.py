@@ -48,7 +48,7 @@ _PLAIN = {
     "lost": "lost",
     "holding": "holding",
     "fresh": "fresh",
-    "held_since_ns": "held_since_ns",
+    "held_since_ns": "draining_since_ns",
     # Serving without a majority.
     "alone": "alone",
     "gateway": "gateway",
