@@ -287,7 +287,7 @@ async def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_ag
     rule = farms.config().rules[2]
     waits = Connection(vip, rule.ports[0], ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)
     elsewhere = replace(waits, vport=9999)
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: [waits, elsewhere])
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: [waits, elsewhere])
     told: list[tuple[object, ...]] = []
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
     module = module_with(FakeAgent(), MagicMock(), AsyncMock())
@@ -306,7 +306,7 @@ async def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_i
 ) -> None:
     config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
     open_here: list[Connection] = []
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: open_here)
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(one.client_port))
     nodes = AsyncMock()
 
@@ -343,7 +343,7 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
     config, told = replace(farms.config(), state_dir=tmp_path), list[tuple[object, ...]]()
     port = config.rules[2].ports[0]
     open_here = [Connection(farms.VIP4, port, ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)]
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: open_here)
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
 
     async def life(*, takes_over: bool) -> None:
