@@ -158,7 +158,7 @@ def _access_logs(value: object) -> tuple[Path, ...]:
             raise refuse(f"{verb} {shown(path)}, not the absolute path of a file", hint)
         if "*" in path:
             raise refuse(f"{verb} {shown(path)}, a pattern", 'Name each file: ["/var/log/a.log", "/var/log/b.log"].')
-    return tuple(dict.fromkeys(Path(path.strip()) for path in paths))
+    return tuple(dict.fromkeys(Path(str(path).strip()) for path in paths))
 
 
 CommandLine = Annotated[str, PlainValidator(_command)]
