@@ -76,6 +76,8 @@ class SetHealth(EngineCall[None], name="hinder"):
     group: int
     is_unavailable: Annotated[bool, WireName("there")]
     is_commanded: Annotated[bool, WireName("ordered")] = False
+    is_last_resort: Annotated[bool, SPARSE] = False
+    """Though unavailable, the node can serve if no node is healthy. An engine of release f4aa1ade ignores it."""
 
 
 class SetHost(EngineCall[None], name="host"):

@@ -401,6 +401,7 @@ class Engine:
             case calls.Pulse() | calls.SetConnections() | calls.ForgetHeld():
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
             case calls.SetHealth():
+                self._node.set_last_resort(call.group, call.is_last_resort)
                 self._mark_unavailable(
                     call.group, Unavailability.NOT_WELL, call.is_unavailable, is_commanded=call.is_commanded
                 )
@@ -474,6 +475,7 @@ class Engine:
             bitmaps=tuple(self._filter.bitmaps[: len(status.bitmaps)]),
             peers=tuple(map(PeerReport.of, status.peers)),
             founded=status.founded,
+            last_resort=self._node.last_resort,
             voters=status.voters,
             is_asking=status.is_asking,
             is_stopping=self._gentle.has_begun,

@@ -315,6 +315,15 @@ class Node:
         beat(self._state, now_ns)
         return self._tick(now_ns)
 
+    def set_last_resort(self, group: int, is_last_resort: bool) -> None:
+        """See `Fitness.set_last_resort`. Call `mark_unavailable` next."""
+        self._state.fitness.set_last_resort(group, is_last_resort)
+
+    @property
+    def last_resort(self) -> frozenset[int]:
+        """The groups that this node serves only if no node is healthy."""
+        return self._state.fitness.last_resort
+
     def stalled(self, now_ns: int, for_ns: int) -> list[Command]:
         """Rule 8: this process did not run for `for_ns`; the shell has dropped what waited in its sockets."""
         state = self._state

@@ -55,6 +55,7 @@ _ONLY_FOR = {
     "at_most": ("process",),
     "arguments": ("process", "script"),
     "user": ("command",),
+    "sets_weight": ("script", "command"),
 }
 """Keys of a check that mean something for some kinds only."""
 
@@ -214,6 +215,7 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
         arguments=table.arguments,
         user=table.user,
         weight=table.weight,
+        sets_weight=table.sets_weight,
         elects=table.elects,
         nodes=tuple(table.nodes),
     )
@@ -400,6 +402,9 @@ def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
                 yield ValidationError(
                     ("check", i, name), f'"{name}" means nothing for {key}', f"It is for {' and '.join(kinds)}."
                 )
+        if table.sets_weight and (file.mode is not ModuleMode.FARM or not file.rule):
+            cause = '"sets_weight" is for a module whose clients all nodes share'
+            yield ValidationError(("check", i, "sets_weight"), cause, 'Remove it, or use mode "farm" with a [[rule]].')
         if table.certificate is not None and target.startswith("http:"):
             yield ValidationError(
                 ("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it."

@@ -216,6 +216,7 @@ class CheckTable(Table):
     arguments: str | None = None
     user: UserName = ""
     weight: Annotated[int, Field(ge=-MAX_PRIORITY, le=MAX_PRIORITY)] = 0
+    sets_weight: bool = False
     elects: bool = False
     nodes: list[Name] = Field(default=[])
 

@@ -236,6 +236,7 @@ def _check(check: ModuleCheck, *, is_floating: bool) -> Iterator[str]:
         ("arguments", check.arguments, None),
         ("user", check.user, ""),
         ("weight", check.weight, 0),
+        ("sets_weight", check.sets_weight, False),
         ("elects", check.elects, False),
         ("nodes", check.nodes, ()),
     ):

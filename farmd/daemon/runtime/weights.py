@@ -103,7 +103,7 @@ class OwnWeights(Controller):
         return ControllerStatus(data)
 
     async def _weigh(self, group: Group, now: int) -> None:
-        if not now and not self._eligibility.are_met(group.index):
+        if not now and not (self._eligibility.are_met(group.index) or self._eligibility.is_last_resort(group.index)):
             return  # Clients that were sent away come back with the health, also after a restart of farmd.
         if (lowered := self._lowered.get(group.name)) and now not in (lowered.before, lowered.weight):
             self._keep(group.name, None)

@@ -113,6 +113,7 @@ class SimEngine(EngineClient):
         return EngineReport(
             *(now_ns, 0, BootId(host.boots), "", status.phase, status.exclusive, view, status.started),
             *(status.started_ns or now_ns, deadline_ns, host.bitmaps, tuple(peers), (), {}),
+            last_resort=node.last_resort,
         )
 
     async def _answer(self, what: str, arguments: dict[str, Any]) -> Message:
@@ -121,6 +122,7 @@ class SimEngine(EngineClient):
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
             count, is_commanded = arguments["there"], arguments["ordered"]
+            node.set_last_resort(arguments["group"], arguments.get("is_last_resort", False))
             world.mark_unavailable(
                 host.id, arguments["group"], count, Unavailability.NOT_WELL, is_commanded=is_commanded
             )
