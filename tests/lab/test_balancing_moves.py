@@ -39,6 +39,7 @@ affinity = "client-ip-port"
 [[check]]
 name = "share"
 command = "echo >>@RUNS@; echo $((100 - $(wc -l <@RUNS@) % 10 * 10))%"
+sets_weight = true
 interval = "300ms"
 timeout = "30s"
 """

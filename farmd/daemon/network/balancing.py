@@ -27,7 +27,7 @@ from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS, NODE_SLOW, SHARE_RETURNING
 from farmd.findings.finding import Finding
 from farmd.model.answers import BalancingData
-from farmd.model.events import EventType
+from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Affinity
 from farmd.model.traffic import Outcomes
@@ -76,10 +76,17 @@ class LoadBalancing(Controller):
         self._session_s = dict.fromkeys(self._groups, -inf)
         self._sessions_read_s = -inf
         self._exchanged_s = -inf
+        self._restarted: set[int] = set()
+        for group in self._groups:
+            eligibility.tolerate(group, TRAFFIC, True)
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """The next step reads a new view. It comes at its time, so that all samples are equally long."""
+        """Note new views and recovered applications. The next step comes at its time, so that samples are equal."""
         self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
+        if kind == ModuleEventType.SHARE and data.get("serves"):
+            self._restarted |= {group.index for group in self._config.groups if group.name == data["module"]}
+        elif kind == EventType.SERVICE_BACK:
+            self._restarted |= {rule.group for rule in self._config.rules if rule.name == data["rule"]}
 
     async def run(self) -> None:
         """Take steps until cancelled."""
@@ -98,6 +105,11 @@ class LoadBalancing(Controller):
             return StepResult(list(self._findings()))
         if samples and now_s - self._sessions_read_s >= 1:
             self._note_sessions(now_s)
+        for group in self._restarted & self._groups.keys():
+            before = self._groups[group].state
+            self._groups[group] = GroupBalancer(self._config.me.id)
+            self._act(group, before, "its application is back")
+        self._restarted.clear()
         reports = {}
         for group, balancer in self._groups.items():
             symptoms = symptoms_of(samples.get(group), logged.get(group, Outcomes()))
@@ -176,11 +188,13 @@ class LoadBalancing(Controller):
         balancer = self._groups[group]
         before = balancer.state
         balancer.decide(own, peers)
-        state = balancer.state
+        self._act(group, before, _cause(before, balancer.state))
+
+    def _act(self, group: int, before: ShareState, cause: str) -> None:
+        state = self._groups[group].state
         if state.percent == before.percent:
             return
         name = self._config.groups[group].name
-        cause = _cause(before, state)
         # The condition keeps a node out, and not the weight 0: so it still serves if it is the last one.
         self._weights.limit(group, TRAFFIC, WeightLimit(max(state.percent, STEPS[1]), cause))
         self._eligibility.report(group, TRAFFIC, MET if state.percent else unmet(self._finding(group), is_planned=True))

@@ -66,6 +66,11 @@ async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(mon
     assert "clients got errors, against 0 % on the other nodes" in story.cause
     assert "whole share again" in story.text
 
+    assert await run(5, Outcomes(bad=clients)) == ["node-fails-clients"]
+    shell.on_event("module.share", {"module": "heavy", "serves": True})
+    assert await run(1, Outcomes()) == []
+    assert eligibility.are_met(GROUP)
+
 
 def test_reports_count_only_under_the_same_configuration_and_format():
     reports = {0: WELL, 3: replace(WELL, percent=8, symptom=Symptom.ERROR, tallies=NO_TALLIES)}
