@@ -9,6 +9,7 @@ from pathlib import Path
 from farmd.base.clock import boot_ns
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, open_pin
+from farmd.filter.waiting import newest
 from farmd.model.buckets import BITMAP_BYTES
 from farmd.model.traffic import DEADLINES_MS, GroupSample, Outcomes, RuleTraffic
 
@@ -18,9 +19,10 @@ class TrafficMeter:
 
     def __init__(self, pin_dir: Path) -> None:
         """Raises KernelError if no filter with a meter is pinned there."""
-        with open_pin(Map, pin_dir / "meter") as meter:
+        pins = newest(pin_dir)  # A filter that waits is about to replace the other one, with its maps.
+        with open_pin(Map, pins / "meter") as meter:
             self._memory = meter.memory()
-        self._traffic = open_pin(Map, pin_dir / "traffic")
+        self._traffic = open_pin(Map, pins / "traffic")
         self._meter = ffi.from_buffer("struct farm_meter *", self._memory, require_writable=True)
         self._groups = ffi.new("uint8_t[]", lib.FARM_GROUPS)
         self._bitmaps = ffi.new("uint8_t[]", lib.FARM_OUTCOMES * BITMAP_BYTES)
