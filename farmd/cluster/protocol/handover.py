@@ -94,7 +94,7 @@ def export_state(state: State) -> Handover | None:
         "hindrances": [
             [*key, count] for key, count in state.fitness.there.items() if key[1] is Unavailability.NOT_WELL
         ],
-        "last_resort": sorted(state.fitness.last_resort),
+        **({"last_resort": sorted(state.fitness.last_resort)} if state.fitness.last_resort else {}),
         "peers": {
             node: {key: getattr(peer, name) for key, name in _PLAIN_OF_PEER.items()}
             | {
