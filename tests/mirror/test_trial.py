@@ -107,7 +107,7 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
         with counting(nodes.one.data) as took:
             for _ in range(3):
                 told = result(nodes.two, want(nodes.two, LOOK))
-                assert told["good"], (nodes.two.state / "m/trial.log").read_text()
+                assert told["good"], (told, (nodes.two.state / "m/trial.log").read_text())
                 a, b = map(int, told["said"].split())
                 assert 0 < b <= a <= b + 1, "each number is in `a` before it is in `b`"
             assert max(took) < DEADLINE_S / 10, "the primary's writes go on"
