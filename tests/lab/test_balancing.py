@@ -129,7 +129,7 @@ def test_the_users_weight_is_the_ceiling_also_across_a_restart_of_farmd(site):
     try:
         farm.wait("the weight is set", lambda: weight() == ceiling)
         with site.crowd(RATE, TLS_KEEP_ALIVE) as crowd:
-            with site.fault(PoolFault.SLOW, "node2"):
+            with site.fault(PoolFault.ERRORS, "node2"):
                 farm.wait("farmd has lowered it", lambda: weight() < ceiling)
                 farm.lab.kill_daemon("node2")
             farm.lab.start("node2")
