@@ -206,27 +206,7 @@ class Macs:
     macs: tuple[bytes, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class TrafficReports:
-    """What the sender's farmd tells the others of its clients (`farmd.balancing.reports`). Engines only pass it on."""
-
-    packed: bytes
-
-
-ClusterMessage = (
-    Heartbeat
-    | Repeat
-    | PreVote
-    | PreVoteReply
-    | Fetch
-    | Propose
-    | Promise
-    | Start
-    | Goodbye
-    | Ask
-    | Macs
-    | TrafficReports
-)
+ClusterMessage = Heartbeat | Repeat | PreVote | PreVoteReply | Fetch | Propose | Promise | Start | Goodbye | Ask | Macs
 
 
 def heartbeat_in(message: ClusterMessage) -> Heartbeat | None:
@@ -445,8 +425,6 @@ def encode(message: ClusterMessage) -> bytes:
             return b"\x09" + _ask(message)
         case Macs(macs):
             return b"\x0b" + b"".join(macs)
-        case TrafficReports(packed):
-            return b"\x0d" + NUMBER.pack(len(packed)) + packed
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
@@ -461,7 +439,6 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     9: _read_ask,
     10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),
     11: _read_macs,
-    13: lambda reader: TrafficReports(reader.block(reader.number())),
 }
 
 
