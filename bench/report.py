@@ -67,7 +67,8 @@ def publish(name: str, data: Mapping[str, Any]) -> Path:
     RESULTS.mkdir(exist_ok=True)
     path = RESULTS / f"{name}.json"
     script = Path(sys.argv[0])
-    command = shlex.join(["python", "-m", f"bench.{script.parent.name}.{script.stem}", *sys.argv[1:]])
+    package = "bench" if script.parent.name == "bench" else f"bench.{script.parent.name}"
+    command = shlex.join(["python", "-m", f"{package}.{script.stem}", *sys.argv[1:]])
     path.write_text(json.dumps({"bench": name, "command": command, "host": host_facts(), **data}, indent=2) + "\n")
     return path
 

@@ -20,6 +20,8 @@
 #include "farm_abi.h"
 #include "hashkey.h"
 #include "bitmaps.h"
+#include "census.h"
+#include "outcomes.h"
 #include "ring.h"
 #include "scoped.h"
 #include "syns.h"

@@ -317,6 +317,80 @@ struct farm_alarm {
 	__u64 rule;
 };
 
+// See meter.h. Deadlines and steps are those of farmd/model/traffic.py.
+enum farm_meter_limit {
+	FARM_WAITS = 32768,
+	FARM_STRIPES = 512, // parts of the waits, of which a sample reads only those that are due
+	FARM_STRIPE_WAITS = FARM_WAITS / FARM_STRIPES,
+	FARM_PLACES = FARM_GROUPS * FARM_BUCKETS,
+	FARM_WORD_BUCKETS = 4, // whose outcomes share a word
+	FARM_WAIT_STEPS = 15,
+	FARM_DEADLINES = 7,
+	FARM_FIRST_DEADLINE_US = 32000,
+	FARM_WATCHED_US = 2300000, // the last deadline, and time for a sample to see it pass
+	FARM_EXPIRY_US = 600000000,
+};
+
+// The numbers of a bucket's bits in farm_meter.outcomes. The first two begin a bit for each deadline.
+enum farm_outcome_bit {
+	FARM_IN_TIME = 0,
+	FARM_LATE = FARM_DEADLINES,
+	FARM_SERVED = 2 * FARM_DEADLINES,
+	FARM_FAILED,
+	FARM_OUTCOMES,
+};
+
+// Before FARM_DOUBTFUL a slot only remembers its connection until another one needs it.
+enum farm_wait_state {
+	FARM_IDLE,
+	FARM_GREETED,  // the server has answered TLS's ClientHello
+	FARM_UNSEEN,   // the client got a SYN-ACK that did not pass the egress program
+	FARM_DOUBTFUL, // what the server has sent is probably not the answer
+	FARM_WAITS_SYN,
+	FARM_WAITS_HELLO,
+	FARM_WAITS_ANSWER,
+	FARM_FIRST_WAITING = FARM_WAITS_SYN,
+};
+
+// Read and written as one word, so that no connection gets another one's time.
+union farm_wait_key {
+	__u64 word;
+	struct {
+		__u32 since_us; // CLOCK_BOOTTIME; it wraps long after FARM_EXPIRY_US
+		__u16 tag;	// of the connection's hash; never 0
+		__u8 state;	// enum farm_wait_state
+		__u8 greeting;	// from a TLS handshake to the first answer: 1, or the last ticket's size in blocks
+	};
+};
+
+struct farm_wait {
+	union farm_wait_key key;
+	__u32 sequence; // where the client's data ends
+	__u32 whose;	// rule * FARM_PLACES + group * FARM_BUCKETS + bucket
+};
+
+struct farm_meter {
+	struct farm_wait waits[FARM_WAITS];
+	__u64 outcomes[FARM_PLACES / FARM_WORD_BUCKETS]; // since the previous sample
+	__u8 has_outcomes[FARM_GROUPS];
+	__u8 is_due[FARM_STRIPES];	// a wait in it may have a deadline to pass
+	__u8 is_unseen[FARM_RULE_ROOM]; // by rule: nothing has left since a connection was FARM_UNSEEN
+	__u64 sampled_us;		// from here on only user space writes
+	__u32 samples;
+	__u32 is_off;
+};
+
+// See RuleTraffic in farmd/model/traffic.py.
+struct farm_traffic {
+	__u64 connections;
+	__u64 bytes_in;
+	__u64 bytes_out;
+	__u64 resets;
+	__u64 errors;
+	__u64 waited_us;
+	__u64 answers[FARM_WAIT_STEPS];
+};
+
 // See proof.h.
 enum farm_proof_constant {
 	FARM_PROOF_TYPE = 0x88b6,      // IEEE's second EtherType for local use

@@ -46,6 +46,11 @@ static __always_inline __u32 frame_length(const frame_context *ctx)
 	return ctx->len + (ctx->vlan_present ? TAG_BYTES : 0);
 }
 
+static __always_inline __u32 untagged_length(const frame_context *ctx)
+{
+	return ctx->len;
+}
+
 // Segments that GRO has joined beyond 64 KiB (BIG TCP) have 0 as their length.
 static __always_inline __u32 ip_length(const frame_context *ctx, __be16 told)
 {
@@ -145,6 +150,12 @@ static __always_inline __u32 arrival_ifindex(const frame_context *ctx)
 static __always_inline __u32 frame_length(const frame_context *ctx)
 {
 	return ctx->data_end - ctx->data;
+}
+
+// The same without a VLAN tag that Linux has moved out of the frame.
+static __always_inline __u32 untagged_length(const frame_context *ctx)
+{
+	return frame_length(ctx);
 }
 
 // What the length field of an IP header means.

@@ -59,6 +59,17 @@ struct {
 	__type(value, struct farm_counts);
 } farm_counters SEC(".maps");
 
+// Requests that wait, and how the clients of each bucket have fared. A variable; the daemon reads and clears it.
+struct farm_meter farm_meter SEC(".data.farm_meter");
+
+// The meter's counters, by rule. The egress program, too, runs with bottom halves off.
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, FARM_COUNTERS);
+	__type(key, __u32);
+	__type(value, struct farm_traffic);
+} farm_traffic SEC(".maps");
+
 // What became of a fragmented datagram's first fragment: only that one has ports. Touched by fragments alone.
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);

@@ -53,6 +53,6 @@ nav:
       - how-to/ansible.md
   - Runbooks: runbooks/README.md
   - Explanation:
-      [explain/overview.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
+      [explain/overview.md, explain/balancing.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
   - Reference: reference/README.md
   - Glossary: glossary.md

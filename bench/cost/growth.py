@@ -117,7 +117,7 @@ def _sizes(text: str) -> list[int]:
 @contextmanager
 def _cluster(nodes: int, package: Path | None = None) -> Iterator[Farm]:
     timing = "slow" if nodes > _MOST_AT_DEFAULT else "default"
-    lab = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing, console=True))
+    lab = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing, console=True, balance=package is None))
     began_s = time.monotonic()
     with ExitStack() as stack:
         stack.callback(lab.down)

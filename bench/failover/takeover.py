@@ -102,7 +102,7 @@ def beside_previous(kills: int) -> int:
         while (left := kills - len(times["this"])) > 0:
             for release, package in code.items():
                 with started_from(package):
-                    done = campaign("default", min(left, LabPlan().nodes), load=False)
+                    done = campaign("default", min(left, LabPlan().nodes), load=False, balance=package == ROOT)
                 times[release] += [one.takeover_ms for one in done.kills]
     found = {release: spread(each) for release, each in times.items()}
     ratio = round(found["this"]["p50"] / found["previous"]["p50"], 3)
@@ -113,12 +113,12 @@ def beside_previous(kills: int) -> int:
     return 0 if ratio <= MOST_SLOWER else 1
 
 
-def campaign(timing: str, kills: int, *, load: bool) -> Campaign:
+def campaign(timing: str, kills: int, *, load: bool, balance: bool = True) -> Campaign:
     """Kill links until there are `kills` measurements."""
     done: list[Kill] = []
     syns = doubles = lost = 0
     while len(done) < kills:
-        lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", timing=timing))
+        lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", timing=timing, balance=balance))
         try:
             lab.up()
             farm = Farm(lab)

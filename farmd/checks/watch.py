@@ -134,6 +134,12 @@ class CheckWatch:
         """Why the check cannot be run now. `good` and `state` stay as they are meanwhile."""
         self.took_ms: deque[float] = deque(maxlen=_POLLS)
         """How long the last good polls took, oldest first."""
+        self.has_timed_out = False
+        """The last poll has got no answer."""
+        self.is_stale = False
+        """No poll has begun and ended since `recheck`."""
+        self._is_hurried = False
+        self._pausing: asyncio.Timeout | None = None
         self._task = asyncio.create_task(self._run(), name="check")
 
     @property
@@ -145,12 +151,21 @@ class CheckWatch:
         """Stop the check."""
         self._task.cancel()
 
+    def recheck(self) -> None:
+        """Poll now, or right after the poll that is under way."""
+        self.is_stale = True
+        self._is_hurried = True
+        if self._pausing is not None and not self._pausing.expired():
+            self._pausing.reschedule(0)
+
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
             before, poll_began_s = (self.good, self.state), loop.time()
+            self._is_hurried = False
             good, text, coming_back = await self._poll()
+            self.is_stale = self._is_hurried
             if not good and await self._was_held(loop.time() - poll_began_s + _CATCH_UP_S):
                 self.text = f"{text}, but that does not count while the mirror holds writes up"
                 await self._pause(None)
@@ -188,13 +203,16 @@ class CheckWatch:
                 async with asyncio.timeout(self._pace.timeout_s):
                     seen = await self._check.poll()
                 self.took_ms.append(round(1000 * (now_s() - began_s), 1))
+                self.has_timed_out = False
                 return True, seen, False
             except TimeoutError:
+                self.has_timed_out = True
                 return False, f"{self._subject} gave no answer within {self._pace.timeout_s:g} s", False
             except CheckNotRun as error:
                 self.not_run = str(error)
             except Exception as error:  # A check that breaks is a failed check, never the end of checking.
                 if not is_lack(error):
+                    self.has_timed_out = False
                     said = isinstance(error, CheckFailed)
                     text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
                     return False, text, isinstance(error, ComingBack)
@@ -211,8 +229,11 @@ class CheckWatch:
             interval_s = to_next(_TOGETHER_S, interval_s)
         await asyncio.sleep(min(_LEAST_S, interval_s))
         with suppress(TimeoutError):
-            async with asyncio.timeout(interval_s):
-                await self._check.changed()
+            async with asyncio.timeout(0 if self._is_hurried else interval_s) as self._pausing:
+                try:
+                    await self._check.changed()
+                finally:
+                    self._pausing = None
 
 
 @dataclass(frozen=True, slots=True)

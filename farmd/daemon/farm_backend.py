@@ -6,8 +6,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,7 @@ from farmd.daemon.api.backend import ServerBackend, with_controllers
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.membership.leave import Departure
+from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.preflight import check_drain, check_leave, check_weight
@@ -33,6 +34,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import MemberRequest
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter, Probe
+from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import verdict_of
 from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER, NO_SUCH_GROUP
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA
@@ -54,9 +56,10 @@ from farmd.model.answers import (
     FilterData,
     Operation,
     PredictionData,
+    TrafficData,
 )
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import LEAVE_WITHIN_S, MemberChange, MemberState, Role
+from farmd.model.nodes import MemberChange, MemberState, Role
 from farmd.model.question import Question
 
 _LEAST_BYTES = 16 << 20
@@ -78,6 +81,7 @@ class DaemonBackend(ServerBackend):
         departure: Departure,
         nodes: ClusterNodes,
         check_modules: Callable[[], Awaitable[None]] | None = None,
+        balancing: LoadBalancing | None = None,
     ) -> None:
         """`check_modules` raises Refused if this node's modules must not move."""
         super().__init__(daemon)
@@ -90,6 +94,7 @@ class DaemonBackend(ServerBackend):
         self._nodes = nodes
         self.departure = departure
         self._check_modules = check_modules
+        self._balancing = balancing
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
@@ -101,7 +106,7 @@ class DaemonBackend(ServerBackend):
         return with_controllers(farm_status(self._config, report, report.at_ns, self._facts(findings)), shown)
 
     async def counters(self) -> Counters:
-        """Packets by rule and reason; none on a witness."""
+        """Packets by rule and reason, and each rule's traffic; none on a witness."""
         names = {rule.index: rule.name for rule in self._config.rules}
         counted = {} if self._filter is None else self._filter.counters()
         return Counters(
@@ -109,8 +114,29 @@ class DaemonBackend(ServerBackend):
                 CounterData(rule=names.get(index), reason=reason, verdict=verdict_of(reason), packets=packets)
                 for (index, reason), packets in sorted(counted.items())
                 if packets
-            ]
+            ],
+            traffic=[] if self._filter is None else self._traffic(names),
         )
+
+    def _traffic(self, names: Mapping[int, str]) -> list[TrafficData]:
+        totals = {}
+        with suppress(FarmError), closing(TrafficMeter(self._config.pin_dir)) as meter:  # `status` reports lost pins.
+            totals = meter.totals(names)
+        return [
+            TrafficData(
+                rule=names[index],
+                connections=one.connections,
+                bytes_in=one.bytes_in,
+                bytes_out=one.bytes_out,
+                resets=one.resets,
+                errors=one.errors,
+                waiting=one.waiting,
+                answers=sum(one.answers),
+                response_seconds=one.waited_us / 1e6,
+            )
+            for index, one in totals.items()
+            if one.bytes_in or one.connections
+        ]
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Give `member` no new clients. Refused without `force` if nobody would serve them, or data would be lost."""
@@ -179,8 +205,6 @@ class DaemonBackend(ServerBackend):
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
-        elif self._config.filters and (deadline_s := self._config.drain_deadline_s) < LEAVE_WITHIN_S:
-            text += f". Warning: drain_deadline_s cuts the connections of clients that move, after {deadline_s:g} s"
         return await self._command(text, Ready(target.id))
 
     async def _command(self, text: str, request: MemberRequest) -> Operation:
@@ -283,7 +307,10 @@ class DaemonBackend(ServerBackend):
         """Which node serves this client, checked against the verdict of the loaded filter."""
         report = await self._engine.report()
         probe = None if self._filter is None else partial(self._probe, self._filter)
-        return explain(self._config, self._hash_key, report, question, probe, report.at_ns)
+        found = explain(self._config, self._hash_key, report, question, probe, report.at_ns)
+        if self._balancing is not None:
+            found["why"] = "; ".join((found["why"], *await self._balancing.reasons(self._group(found["group"]))))
+        return found
 
     def _probe(self, filter_: Filter, frame: bytes) -> Probe:
         """The filter's verdict on a frame. Without a virtual MAC, the frame is addressed to this node's own MAC."""

@@ -34,6 +34,7 @@ from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.shared_paths import SharedPaths
+from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
 from farmd.daemon.network.connections import SocketCensus
 from farmd.daemon.network.fence import BalancerFence
@@ -49,6 +50,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
 from farmd.host.frames import reach
@@ -99,8 +101,13 @@ class LocalFarm:
         )
         self._eligibility = Eligibility(config, engine)
         daemon.add(self._eligibility)
+        self._weights = OwnWeights(config, engine, self._eligibility)
+        daemon.add(self._weights)
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
+        balancing = None
+        if filter_ is not None and config.balanced:
+            daemon.add(balancing := LoadBalancing(config, engine, self._eligibility, self._weights, emit))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None
@@ -108,7 +115,7 @@ class LocalFarm:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
         self._modules = ModuleManager(
-            config, engine, self._eligibility, daemon, nodes, filter_, keys, module_routes.paths
+            config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, module_routes.paths
         )
         daemon.add(self._modules)
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
@@ -135,7 +142,7 @@ class LocalFarm:
         self._ports = MonitoringPorts(config, self._checks, emit)
         daemon.add(self._ports)
         self.backend = DaemonBackend(
-            daemon, configs, config, engine, filter_, departure, nodes, self._modules.refuse_data_loss
+            daemon, configs, config, engine, filter_, departure, nodes, self._modules.refuse_data_loss, balancing
         )
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()

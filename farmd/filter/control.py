@@ -41,6 +41,8 @@ TC_PROGRAMS = ("farm_filter",)
 FENCE_PROGRAMS = ("farm_fence", "farm_renew")
 """What a node without a filter loads."""
 _TC_FILTER, _TIE = "farm_filter_tc", "farm_tie"
+_METER_MAPS = frozenset({"farm_meter", "farm_traffic"})
+"""No verdict depends on these and no engine opens them, so they can be made anew while the other maps stay."""
 _ACTIVE = struct.Struct("=II")  # struct farm_active: generation, abi
 _SHORTEST_FRAME = 14
 
@@ -109,7 +111,7 @@ class Filter:
         path = object_path or xdp_object()
         pinned, why_fresh = _pinned_maps(config.pin_dir, path)
         image = hashlib.sha256(path.read_bytes() + TC_OBJECT.read_bytes()).hexdigest()
-        programs = _pinned_programs(config.pin_dir, image) if pinned else {}
+        programs = _pinned_programs(config.pin_dir, image) if pinned.keys() >= _METER_MAPS else {}
         if programs:
             loaded = Loaded(pinned | {_TIE: open_pin(Map, config.pin_dir / fence.TIE)}, programs)
         else:
@@ -347,9 +349,14 @@ def _pinned_maps(pin_dir: Path, path: Path) -> tuple[dict[str, Map], str]:
         try:
             found[name] = Map.get(_pin_path(pin_dir, name))
         except FileNotFoundError:
+            if name in _METER_MAPS:
+                continue
             why = f"began with fresh maps: {name} was not pinned"
             break
         if found[name].shape() != shape:
+            if name in _METER_MAPS:
+                found.pop(name).close()
+                continue
             why = f"began with fresh maps: {name} has a different layout now"
             break
     else:

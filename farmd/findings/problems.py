@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from farmd.base.phrases import some_of, with_node_name
+from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS
 from farmd.findings.catalogue.health import SERVICE_STOPPED
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Serving] = ()) -> list[ProblemData]:
     """Return the problems of all nodes, errors first. Those that differ only in their server stand once."""
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
+    problems = [one for _, one in reports]
+    reports = [(node, one) for node, one in reports if not (PEER_CANNOT_SERVE.matches(one) and ejection(one, problems))]
     for service in unserved:
         reports = list(_behind_outage(service, reports))
     reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
@@ -35,6 +38,13 @@ def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Servi
         step = one["next_step"].replace(server, "") if server else ""  # Two replicas may each need another command.
         equal.setdefault((text.replace(server, ""), step), []).append((node, server, one | {"text": text}))
     return [_as_one(each, len(statuses)) for each in equal.values()]
+
+
+def ejection(of_peer: ProblemData, problems: Sequence[ProblemData]) -> ProblemData | None:
+    """Return the node's own word if it takes no clients because it fails them. Peers only see that it takes none."""
+    subject = (of_peer["values"].get("peer"), of_peer.get("module"))
+    found = (one for one in problems if NODE_FAILS_CLIENTS.matches(one) and one["values"]["is_out"])
+    return next((one for one in found if (one["values"]["server"], one["module"]) == subject), None)
 
 
 def _behind_outage(service: Serving, reports: list[tuple[str, ProblemData]]) -> Iterator[tuple[str, ProblemData]]:

@@ -46,6 +46,7 @@ def first(
 name = {json.dumps(farm)}
 key_file = "farm.key"
 profile = "exclusive"              # never two servers for one client; "available": two that lost each other both go on
+balance = "load"                   # a slow or failing server gets fewer clients; "fixed": only weights count
 {router}
 
 {served}# The servers. A number is a server's identity, 0 to 63: never give it to another one.

@@ -9,16 +9,20 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
+from farmd.base.errors import TimedOut
 from farmd.config.farm.values import TIMINGS
 from farmd.lab import netns, probe
 from farmd.lab.connections import Connections, Tally
-from farmd.lab.farm import Farm, event_ns
+from farmd.lab.farm import FULL_WEIGHT, Farm, event_ns
 from farmd.lab.lab import Lab
 from farmd.lab.load import Load
 from farmd.lab.netns import ProcessRole
 from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.observer import Observer
 from farmd.lab.packets import Flow
+from farmd.lab.plan import POOL_GROUP, POOL_PORT
+from farmd.lab.pool import SLOWDOWN, PoolFault
+from farmd.lab.pool_site import PoolSite
 from farmd.lab.probe import Prober
 from farmd.model.buckets import BUCKETS
 from farmd.model.events import EventType
@@ -28,6 +32,10 @@ PROBES_PER_SECOND = 800
 TAKEOVER_BOUND_MS = 1000
 """What the demo promises; `bench/failover/takeover.py` measures the distribution."""
 _FLOWS_PER_ADDRESS = 2
+_VISITORS_PER_SECOND = 150
+"""A third of them is more than a slow node can answer, so it stands out also on a busy machine."""
+_POOL_CONNECTIONS = 24
+_SHARE_TIMEOUT_S = 120
 _WATCH_S = 1.5
 """How long we go on watching after a change, so that what it broke has time to show."""
 _GRACE_MS = 100
@@ -64,6 +72,13 @@ class DemoRun:
         """Note a promise and show it."""
         self.promises.append(DemoPromise(text, kept, seen))
         self.say(f"{'ok    ' if kept else 'BROKEN'} {text}: {seen}")
+
+    def promise_soon(self, text: str, condition: Callable[[], bool]) -> None:
+        """Promise that `condition` comes true. How long that takes is shown, but depends on the machine."""
+        try:
+            self.promise(text, True, f"after {self.farm.wait(text, condition, seconds=_SHARE_TIMEOUT_S):.1f} s")
+        except TimedOut:
+            self.promise(text, False, f"not within {_SHARE_TIMEOUT_S} s")
 
     def prober(self) -> Prober:
         """Probes of buckets of all nodes."""
@@ -138,6 +153,50 @@ def reweight(story: DemoRun, node: str) -> None:
     story.farm.wait(f"{node} has its share", lambda: story.farm.buckets(node)[node] >= BUCKETS // len(story.nodes))
     time.sleep(_WATCH_S)
     _promise_whole(story, f"re-weight of {node}", story.connections.tally().since(before))
+
+
+def slow_node(story: DemoRun, node: str) -> None:
+    """The application on `node` slows down while its health page stays fast; then it recovers."""
+    farm = story.farm
+    site = PoolSite(farm)
+
+    def says_why() -> bool:
+        problems = farm.problems(node)
+        problem = problems.get("node-slow") or problems.get("node-fails-clients")
+        if problem:
+            story.say(f"farmctl status: {problem['text']}")
+        return problem is not None
+
+    def show_visitors() -> None:
+        views = crowd.next_views(_VISITORS_PER_SECOND)
+        served = ", ".join(f"{name} {sum(view.text == name for view in views)}" for name in story.nodes)
+        longest_ms = max((view.took_s for view in views), default=0) * 1000
+        story.say(f"the next {len(views)} visitors: {served}; longest wait {longest_ms:.0f} ms")
+
+    story.say(f"{_VISITORS_PER_SECOND} visitors a second for an application with a pool of workers")
+    with (
+        Connections(story.lab.plan, _POOL_CONNECTIONS, period_s=1.0, ports=(POOL_PORT,)) as held,
+        site.crowd(_VISITORS_PER_SECOND) as crowd,
+    ):
+        show_visitors()
+        story.say(f"the application on {node} becomes {SLOWDOWN} times slower")
+        with site.fault(PoolFault.SLOW, node):
+            story.promise_soon(
+                "slow node: it loses its share", lambda: farm.share(node, POOL_GROUP)["effective_weight"] < FULL_WEIGHT
+            )
+            story.promise_soon("slow node: its status says why", says_why)
+            show_visitors()
+        story.say(f"the application on {node} is fast again")
+        story.promise_soon("recovered node: its share returns", lambda: farm.has_full_share(node, POOL_GROUP))
+        show_visitors()
+        returned_s = time.monotonic()
+        farm.wait("each connection has been answered again", lambda: not held.unanswered_since(returned_s))
+        tally = held.tally()
+    views = crowd.all_views()
+    failed = sum(not view.is_served for view in views)
+    story.say(f"{failed} of {len(views)} visitors got no page")
+    story.figures["slow_node"] = {"visitors": len(views), "failed": failed, "connections_lost": tally.lost}
+    story.promise("slow node: no connection reset", tally.whole, _losses(tally))
 
 
 def link_loss(story: DemoRun, node: str) -> None:
@@ -302,6 +361,7 @@ CHAPTERS: tuple[tuple[str, Callable[[DemoRun], None]], ...] = (
     ("Three nodes, one VIP, no load balancer", distribution),
     ("A node is drained and comes back", lambda story: drain(story, "node2")),
     ("A node gets another weight", lambda story: reweight(story, "node1")),
+    ("A node is slow", lambda story: slow_node(story, "node3")),
     ("A node's link dies under load", lambda story: link_loss(story, "node3")),
     ("A node's farmd freezes", lambda story: freeze(story, "node1")),
     ("An application dies, its server does not", lambda story: application(story, "node2")),

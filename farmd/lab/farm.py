@@ -6,12 +6,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 from datetime import datetime
+from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.findings.catalogue.lab import LAB_TIMED_OUT, NO_EVENT_YET
 from farmd.lab.lab import Lab
-from farmd.model.answers import EventData, FarmStatus
+from farmd.model.answers import EventData, FarmStatus, GroupShare, ProblemData
 
+FULL_WEIGHT = 100
+"""The weight of a lab's nodes."""
 _POLL_S = 0.05
 _LONGEST_POLL_S = 1.0
 
@@ -29,6 +32,28 @@ class Farm:
     def buckets(self, node: str, *, group: str = "default") -> dict[str, int]:
         """How many buckets of a group each node has in the view of `node`."""
         return _buckets(self.status(node), group)
+
+    def share(self, node: str, group: str) -> GroupShare:
+        """The part of a group that `node` has in its own view."""
+        return _shares(self.status(node), group)[node]
+
+    def problems(self, node: str) -> dict[str, ProblemData]:
+        """The problems in the status of `node`, by code."""
+        return {problem.get("code", ""): problem for problem in self.status(node)["problems"]}
+
+    def add_module(self, name: str, module_toml: Callable[[Path], str]) -> None:
+        """Give each node a module, whose text is made from the node's folder, and wait until all serve it."""
+        plan = self.lab.plan
+        for host in plan.members:
+            folder = plan.home(host) / "modules" / name
+            folder.mkdir(parents=True)
+            (folder / "module.toml").write_text(module_toml(plan.home(host)))
+            self.lab.api(host.name).reload()
+
+        def serves(node: str) -> bool:
+            return bool(self.buckets(node, group=name).get(node) and self.lab.api(node).module(name).data["serving"])
+
+        self.wait(f"all serve {name}", lambda: all(serves(host.name) for host in plan.serving), seconds=120)
 
     def connections(self, node: str) -> dict[str, int]:
         """How many connections each node has, as `node` knows it from heartbeats."""
@@ -52,6 +77,19 @@ class Farm:
             return len(ballots) == 1
 
         return self.wait(f"{', '.join(sorted(nodes))} serve and nobody else does", formed, seconds=seconds)
+
+    def has_full_share(self, node: str, group: str) -> bool:
+        """Whether `node` serves a group with its whole weight."""
+        share = _shares(self.status(node), group).get(node)
+        return bool(share and share["buckets"] and share["weight"] == FULL_WEIGHT and "hindrance" not in share)
+
+    def wait_full_shares(self, group: str, *, seconds: float = 120) -> float:
+        """Wait until every node serves a group with its whole weight; the seconds it took."""
+        return self.wait(
+            f"all nodes have their full share of {group}",
+            lambda: all(self.has_full_share(host.name, group) for host in self.lab.plan.serving),
+            seconds=seconds,
+        )
 
     def wait(self, what: str, condition: Callable[[], bool], *, seconds: float = 30) -> float:
         """Wait until `condition` holds; an API that does not answer yet is not an answer.
@@ -91,11 +129,12 @@ class Farm:
 
 
 def _buckets(status: FarmStatus, group: str) -> dict[str, int]:
+    return {node: share["buckets"] for node, share in _shares(status, group).items()}
+
+
+def _shares(status: FarmStatus, group: str) -> dict[str, GroupShare]:
     return {
-        member["name"]: share["buckets"]
-        for member in status["members"]
-        for share in member["groups"]
-        if share["group"] == group
+        member["name"]: share for member in status["members"] for share in member["groups"] if share["group"] == group
     }
 
 

@@ -34,10 +34,10 @@ from farmd.findings.catalogue.lab import (
     NO_SUCH_LAB,
 )
 from farmd.host.net import ethtool
-from farmd.lab import isolation, netns, network_managers, render, router
+from farmd.lab import isolation, netns, network_managers, pool, render, router
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
-from farmd.lab.plan import PIN_DIR, Host, HostKind, LabPlan, NetworkManager, Routing
+from farmd.lab.plan import PIN_DIR, POOL_PORT, POOL_TLS_PORT, VIP, Host, HostKind, LabPlan, NetworkManager, Routing
 from farmd.lab.servers import Server, forget, kill_server, wait_free
 from farmd.model.nodes import Power
 from farmd.model.rules import Address
@@ -167,27 +167,38 @@ class Lab:
 
     def kill(self, host: str) -> None:
         """kill -9 of a node's daemon and engine. Its filter and its nginx stay: the lease must stop it."""
-        self._signal(host, FARMD_PARTS, signal.SIGKILL)
+        self.send_signal(host, FARMD_PARTS, signal.SIGKILL)
 
     def kill_application(self, host: str) -> None:
         """kill -9 of a node's nginx. `start` brings it back."""
-        self._signal(host, (ProcessRole.NGINX,), signal.SIGKILL)
+        self.send_signal(host, (ProcessRole.NGINX,), signal.SIGKILL)
 
     def kill_daemon(self, host: str) -> None:
         """kill -9 of the daemon alone; its engine lives on for its grace."""
-        self._signal(host, (ProcessRole.DAEMON,), signal.SIGKILL)
+        self.send_signal(host, (ProcessRole.DAEMON,), signal.SIGKILL)
 
     def stop(self, host: str) -> None:
         """Ask a node's daemon to end as a service manager would (SIGTERM)."""
-        self._signal(host, (ProcessRole.DAEMON,), signal.SIGTERM)
+        self.send_signal(host, (ProcessRole.DAEMON,), signal.SIGTERM)
 
     def freeze(self, host: str, parts: Sequence[ProcessRole] = FARMD_PARTS) -> None:
         """SIGSTOP of a node's daemon and engine, or of one of them."""
-        self._signal(host, parts, signal.SIGSTOP)
+        self.send_signal(host, parts, signal.SIGSTOP)
 
     def thaw(self, host: str, parts: Sequence[ProcessRole] = FARMD_PARTS) -> None:
         """SIGCONT after `freeze`."""
-        self._signal(host, parts, signal.SIGCONT)
+        self.send_signal(host, parts, signal.SIGCONT)
+
+    def send_signal(self, name: str, parts: Sequence[ProcessRole], number: signal.Signals) -> None:
+        """Signal these processes of a member. FarmError if none of them runs."""
+        host = self._member(name)
+        # The daemon first: one that sees its engine die starts another at once.
+        order = sorted(netns.processes(host.namespace), key=lambda process: process.part is not ProcessRole.DAEMON)
+        hit = [
+            process for process in order if process.part in parts and netns.send_signal(host.namespace, process, number)
+        ]
+        if not hit:
+            raise LAB_PROCESS_MISSING.error(host=host.name, processes=" or ".join(parts))
 
     def start(self, host: str) -> None:
         """Start a node's daemon (and nginx) again if it does not run."""
@@ -353,6 +364,8 @@ class Lab:
             prefix = f"{home / 'nginx'}/"
             argv = ["nginx", "-p", prefix, "-c", f"{prefix}nginx.conf", "-e", f"{prefix}error.log"]
             netns.start_detached(host.namespace, argv, log=home / "nginx.log")
+        if self.plan.pool and host.kind is HostKind.NODE and ProcessRole.POOL not in running:
+            self._start_pool(host)
         if ProcessRole.DAEMON not in running:
             self._start_daemon(host, progress)
         if self.plan.console and ProcessRole.WEB not in running:
@@ -364,6 +377,12 @@ class Lab:
         home = self.plan.home(host)
         argv = [sys.executable, "-P", "-m", "farmd.daemon", "--config", str(home / "farm.toml")]
         netns.start_detached(host.namespace, argv, log=home / "farmd.log", environment=isolation.environment(home))
+
+    def _start_pool(self, host: Host) -> None:
+        home = self.plan.home(host)
+        replace_file(home / pool.CERTIFICATE, pool.new_certificate(str(VIP)).encode(), mode=0o600)
+        argv = [sys.executable, "-P", "-m", "farmd.lab.pool", host.name, str(home), str(POOL_PORT), str(POOL_TLS_PORT)]
+        netns.start_detached(host.namespace, argv, log=home / "pool.log")
 
     def _start_balancer(self, host: Host) -> None:
         home = self.plan.home(host)
@@ -395,16 +414,6 @@ class Lab:
         if not host.is_member:
             raise HOST_WITHOUT_FARMD.error(host=host.name)
         return host
-
-    def _signal(self, name: str, parts: Sequence[ProcessRole], number: signal.Signals) -> None:
-        host = self._member(name)
-        # The daemon first: one that sees its engine die starts another at once.
-        order = sorted(netns.processes(host.namespace), key=lambda process: process.part is not ProcessRole.DAEMON)
-        hit = [
-            process for process in order if process.part in parts and netns.send_signal(host.namespace, process, number)
-        ]
-        if not hit:
-            raise LAB_PROCESS_MISSING.error(host=host.name, processes=" or ".join(parts))
 
     def _link(self, name: str, network: int, *, up: bool) -> None:
         host = self.plan.host(name)

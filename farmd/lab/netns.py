@@ -48,6 +48,7 @@ class ProcessRole(StrEnum):
     NGINX = "nginx"
     HAPROXY = "haproxy"
     RELAY = "relay"
+    POOL = "pool"
     OTHER = "other"
 
 
@@ -242,6 +243,8 @@ def _describe(pid: int) -> Process | None:
         part = ProcessRole.WEB
     elif "farmd.lab.relay" in text:
         part = ProcessRole.RELAY
+    elif "farmd.lab.pool" in text:
+        part = ProcessRole.POOL
     elif text[0].startswith("nginx") or text[0].endswith("/nginx"):
         part = ProcessRole.NGINX
     elif text[0].endswith("haproxy"):

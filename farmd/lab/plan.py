@@ -39,6 +39,13 @@ PORT_BY_ADDRESS = 80
 PORT_BY_CONNECTION = 81
 """Rules with affinity `client-ip-port`: each connection is placed on its own."""
 SERVICE_PORTS = {PORT_BY_ADDRESS: Affinity.CLIENT_IP, PORT_BY_CONNECTION: Affinity.CLIENT_IP_PORT}
+POOL_PORT = 82
+POOL_GROUP = "pool"
+"""Apart from `PORT_BY_ADDRESS`: a group that keeps sessions does not leave a node that is only slow."""
+POOL_TLS_PORT = 443
+POOL_TLS_GROUP = "pool-tls"
+CROWD_ADDRESSES = tuple(IPv4Address(f"10.77.0.{number}") for number in range(110, 190))
+"""No host of a plan has these."""
 
 FIRST_CLIENT_PORT = 10000
 """Clients' own connections use ports from here on; probes use lower ones, so the two never meet."""
@@ -136,7 +143,9 @@ class LabPlan:
     `console`: farm-web runs on every member, for commands between nodes and for browsers. `routing`: the switch is a
     router that drops foreign MACs, and floods nothing; a second network is still switched. `balancer`: False leaves
     HAProxy out of delivery `external`, and puts the VIPs on the nodes. `strict_switch`: like a hypervisor's, it
-    floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own.
+    floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own. `pool`: nodes
+    that are no whole servers also run the application of `farmd.lab.pool`. `balance`: shares follow load; False
+    leaves the key out of farm.toml, as a node of release f4aa1ade needs it.
     """
 
     name: str = "lab"
@@ -159,6 +168,8 @@ class LabPlan:
     routing: Routing = Routing.NONE
     balancer: bool = True
     strict_switch: bool = False
+    pool: bool = False
+    balance: bool = True
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[a-z0-9]{1,8}", self.name):

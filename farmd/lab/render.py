@@ -6,12 +6,16 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from itertools import permutations
+from pathlib import Path
 
 from farmd.config.farm.values import HEALTH_PORT, Delivery, Profile
 from farmd.findings.catalogue.lab import HOST_IN_TWO_GROUPS
 from farmd.lab.plan import (
     FIRST_CLIENT_PORT,
     GATEWAY,
+    POOL_GROUP,
+    POOL_PORT,
+    POOL_TLS_PORT,
     SERVICE_PORTS,
     VIP,
     VIP6,
@@ -20,11 +24,24 @@ from farmd.lab.plan import (
     HostKind,
     LabPlan,
 )
+from farmd.lab.pool import ACCESS_LOG
 from farmd.model.rules import Affinity
 
 GATEWAY_NAME = "gateway"
 """How cuts and splits name the gateway, which lives on the switch."""
 TABLE = "bridge farmlab"
+_POOL_RULE = f"""
+[[group]]
+name = "{POOL_GROUP}"
+
+[[rule]]
+name = "pool"
+vip = "{VIP}"
+protocol = "tcp"
+port = {POOL_PORT}
+affinity = "client-ip-port"
+group = "{POOL_GROUP}"
+"""
 
 
 def farm_toml(plan: LabPlan, host: Host) -> str:
@@ -42,6 +59,8 @@ def farm_toml(plan: LabPlan, host: Host) -> str:
         lines.append(f"virtual_mac = {_quote(plan.virtual_mac.hex(':'))}")
     if plan.profile is Profile.AVAILABLE:
         lines.append(f"gateway = {_quote(str(GATEWAY))}")
+    if plan.balance:
+        lines.append('balance = "load"')
     lines += ["", "[node]", f"name = {_quote(host.name)}"]
     if host.kind is HostKind.NODE:
         lines += ['interfaces = ["eth0"]', f"attach_mode = {_quote(plan.attach_mode.value)}"]
@@ -68,7 +87,21 @@ def farm_toml(plan: LabPlan, host: Host) -> str:
                 f"port = {port}",
                 f"affinity = {_quote(affinity.value)}",
             ]
-    return "\n".join(lines) + "\n"
+    return "\n".join(lines) + "\n" + (_POOL_RULE if plan.pool else "")
+
+
+def pool_module_toml(home: Path) -> str:
+    """The module for the worker-pool application's TLS port, on the node whose files are in `home`."""
+    return f"""balance = "load"
+access_log = {_quote(str(home / ACCESS_LOG))}
+
+[[vip]]
+address = "{VIP}"
+
+[[rule]]
+port = {POOL_TLS_PORT}
+affinity = "client-ip-port"
+"""
 
 
 def nginx_conf(host: Host) -> str:

@@ -142,6 +142,23 @@ class ProblemData(TypedDict):
     """This problem causes all that looks wrong from this node, so the status has no other problem."""
 
 
+class BalancingData(TypedDict):
+    """How much of its weight this node takes in a group that is balanced by load, and why not all of it."""
+
+    group: str
+    percent: int
+    cause: str
+
+
+class WeightLimitData(TypedDict):
+    """A weight of this node that farmd has lowered. `ceiling` is the weight that people have set."""
+
+    group: str
+    weight: int
+    ceiling: int
+    reason: str
+
+
 class ConditionData(TypedDict):
     """What must hold for the answering node to serve a group."""
 
@@ -437,6 +454,8 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    balancing: NotRequired[list[BalancingData]]
+    weight_limits: NotRequired[list[WeightLimitData]]
     conditions: NotRequired[list[ConditionData]]
     bgp: NotRequired[list[BgpData]]
     probes: NotRequired[list[ProbeData]]
@@ -473,10 +492,28 @@ class CounterData(TypedDict):
     packets: int
 
 
+class TrafficData(TypedDict):
+    """What this node has measured of one rule's traffic. A request is a client's data; the next data back answer it."""
+
+    rule: str
+    connections: int
+    bytes_in: int
+    bytes_out: int
+    resets: int
+    errors: int
+    """Answers in plain HTTP/1 with a status from 500 to 599."""
+    waiting: int
+    """Requests that have no answer now."""
+    answers: int
+    response_seconds: float
+    """The sum over all answers."""
+
+
 class Counters(TypedDict):
     """kind Counters."""
 
     counters: list[CounterData]
+    traffic: NotRequired[list[TrafficData]]
 
 
 class EventData(TypedDict):

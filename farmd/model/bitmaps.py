@@ -96,6 +96,7 @@ def forget_held(bitmaps: Bitmaps, buckets: int) -> Bitmaps:
     return Bitmaps(own=bitmaps.own, held=bitmaps.held & ~buckets, fresh=bitmaps.fresh, bereft=bitmaps.bereft)
 
 
-def settle(bitmaps: Bitmaps) -> Bitmaps:
-    """No other node has connections of our buckets any more. So the stack may reset segments that it does not know."""
-    return Bitmaps(own=bitmaps.own, held=bitmaps.held, fresh=0)
+def settle(bitmaps: Bitmaps, claimed_elsewhere: int = 0) -> Bitmaps:
+    """Keep only `claimed_elsewhere` fresh. In our other buckets the stack may reset segments that it does not know."""
+    fresh = bitmaps.fresh & claimed_elsewhere
+    return Bitmaps(own=bitmaps.own, held=bitmaps.held, fresh=fresh, bereft=bitmaps.bereft & fresh)

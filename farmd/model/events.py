@@ -45,6 +45,8 @@ class EventType(StrEnum):
     ENGINE_LOST = "engine.lost"
     ENGINE_HANGS = "engine.hangs"
     ENGINE_ORDERED = "engine.ordered"
+    SHARE_ADJUSTED = "share.adjusted"
+    """This node takes another part of its weight, because of what its clients get."""
     SERVICE_SILENT = "service.silent"
     SERVICE_HEARD = "service.heard"
     HOST_TROUBLE = "host.trouble"

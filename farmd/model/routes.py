@@ -2,7 +2,7 @@
 """Delivery `directed`: to which nodes a packet goes on if its bucket has moved, and which node announces VIPs. Pure.
 
 If a bucket moved more than once, several members (*holders*) may have connections of it. Every node of a view lists
-them in the same order, lowest number first: layer 0 names the first holder of each bucket (or `NOBODY`), layer 1 the
+them in the order that START gives: layer 0 names the first holder of each bucket (or `NOBODY`), layer 1 the
 second. A packet that the owner does not know goes to the first holder, and from each holder to the next.
 """
 
@@ -23,11 +23,12 @@ _FULL = bytes(255 * (digit == ord("1")) for digit in range(256))
 def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
     """The layers of one group; `claims` are the bitmaps of buckets of which each node may have connections.
 
+    Holders are in the order of `claims`, and those beyond `MAX_HOLDERS` are left out.
     Whole-map operations on integers instead of a loop over buckets: a takeover waits for this.
     """
     layers: list[int] = []
     nobody = int.from_bytes(NO_OWNERS, "little")
-    for node, bitmap in sorted(claims.items()):
+    for node, bitmap in claims.items():
         waiting = _spread(bitmap) & ~_marks(owners, node)
         mine = int.from_bytes(bytes([node]) * BUCKETS, "little")
         for rank, layer in enumerate(layers):

@@ -108,6 +108,8 @@ class ReadyModule:
     checks: str = ""
     """For a floating VIP before an application that farmd does not start: its `[[check]]` and `[[ocf]]` tables. `{at}`
     stands for the address and port at which a node asks its own instance, and `{vip}` for the VIP."""
+    access_logs: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """By unit, where the distribution that names it so has its access logs."""
     layout: tuple[Mapping[str, Any], ...] = ()
     """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
     packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
@@ -135,6 +137,7 @@ class ModulePlan:
     """Mode `mirror`: what is replicated."""
     mirror_port: int = MIRROR_PORT
     unit: str = ""
+    access_logs: tuple[str, ...] = ()
 
 
 @cache
@@ -270,7 +273,8 @@ async def plan(
     settings = _settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
-    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit)
+    logs = tuple(entry.access_logs.get(unit.removesuffix(".service"), ()))
+    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit, logs)
 
 
 def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
+from farmd.checks.percentage import PercentageCheck
 from farmd.checks.probe import BrokenCheck, CheckContext
 from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
@@ -47,6 +49,8 @@ class ModuleChecks:
         self._watches: dict[str, tuple[ModuleCheck, CheckWatch | LoopingScript]] = {}
         self._said: dict[str, ResourceState] = {}
         """Resources that scripts set themselves."""
+        self._percentages: dict[str, int] = {}
+        """By resource, what the checks with `sets_weight` ask for."""
 
     @property
     def group(self) -> ControlGroup:
@@ -63,6 +67,7 @@ class ModuleChecks:
         for _, watch in self._watches.values():
             watch.stop()
         self._watches.clear()
+        self._percentages.clear()
 
     def set(self, name: str, state: ResourceState) -> None:
         """A script sets the state of the resource `name`."""
@@ -109,6 +114,37 @@ class ModuleChecks:
         """Whether a check that decides about clients still waits for the application's first good answer."""
         return any(watch.state is ResourceState.INIT and not watch.good for watch in self._counted())
 
+    def lacks_a_part(self) -> bool:
+        """Whether more is wrong than the application's answers: a service or a process is gone, for example."""
+        others = [watch for check, watch in self._watches.values() if check.kind not in ANSWERS]
+        return any(watch.good is False and watch in others for watch in self._counted())
+
+    def times_out(self) -> bool:
+        """Whether a check that decides about clients has got no answer at all."""
+        return any(isinstance(watch, CheckWatch) and watch.has_timed_out for watch in self._counted())
+
+    def recheck(self, *, passing: bool) -> None:
+        """Run the checks that decide about clients now: those that pass, or those that fail."""
+        for watch in self._counted():
+            if isinstance(watch, CheckWatch) and watch.good is passing:
+                watch.recheck()
+
+    def may_pass(self, resources: Collection[str]) -> bool:
+        """Whether all of these resources are down but may be up in a moment: they rise, or are being rechecked."""
+        watches = [self._watches.get(name, (None, None))[1] for name in resources]
+        return bool(watches) and all(
+            isinstance(one, CheckWatch) and one.state is ResourceState.DOWN and (one.good or one.is_stale)
+            for one in watches
+        )
+
+    def lowest_percentage(self) -> tuple[int, str]:
+        """Return how much of its weight the checks leave this node, and the resource of the check that says so."""
+        return min(((percent, name) for name, percent in self._percentages.items()), default=(100, ""))
+
+    def _note_percentage(self, resource: str, percent: int) -> None:
+        self._percentages[resource] = percent
+        self._on_news()
+
     def _counted(self) -> list[CheckWatch | LoopingScript]:
         tried = [one for name, one in self._watches.items() if name not in self.untried.resources]
         running = [(check, watch) for check, watch in tried if check.phase is CheckPhase.RUNNING]
@@ -128,6 +164,7 @@ class ModuleChecks:
                 self._watches[name] = check, self._watch(check, machine.patience if is_new else 0)
             elif not wanted and name in self._watches:
                 self._watches.pop(name)[1].stop()
+                self._percentages.pop(name, None)
         if known != set(self._watches):
             self._on_news()
 
@@ -164,6 +201,8 @@ class ModuleChecks:
             check, probe = self._agents.monitor(check)
         else:
             probe = build(check, around)
+        if check.sets_weight:
+            probe = PercentageCheck(probe, partial(self._note_percentage, check.resource))
         pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
         subject = check.name if check.kind is CheckKind.COMMAND else check.target
         return CheckWatch(probe, pace, lambda: self._news(check.resource), subject, was_held or never_held)

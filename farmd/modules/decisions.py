@@ -45,6 +45,11 @@ class Due:
     cause: str
     verdicts: tuple[RuleVerdict, ...]
 
+    @property
+    def resources(self) -> set[str]:
+        """The resources because of which `action` is due."""
+        return {name for one in self.verdicts if one.rule.action is self.action for name, _ in one.causes}
+
     def why(self, action: ModuleAction) -> dict[str, object]:
         """For an event's data: the label of the rule that asks for `action`, and the values that make it do so."""
         for one in self.verdicts:
@@ -85,9 +90,8 @@ def decide(rules: tuple[FailoverRule, ...], resources: Resources, texts: dict[st
 
 def is_about_answers(due: Due, checks: Sequence[ModuleCheck]) -> bool:
     """Whether a restart is due only because the application, which runs, answers badly or not at all."""
-    causes = {name for verdict in due.verdicts if verdict.rule.action is due.action for name, _ in verdict.causes}
     asked = {check.resource for check in checks if check.kind in ANSWERS}
-    return due.action in (ModuleAction.RESTART, ModuleAction.STOPSTART, ModuleAction.SWAP) and causes <= asked
+    return due.action in (ModuleAction.RESTART, ModuleAction.STOPSTART, ModuleAction.SWAP) and due.resources <= asked
 
 
 def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[RuleVerdict]:

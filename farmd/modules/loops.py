@@ -21,11 +21,15 @@ class LoopCounter:
         self._at = [at for at in self._at if now_s - at < self.interval_s]
         return len(self._at)
 
+    def is_used_up(self, now_s: float) -> bool:
+        """Whether one more action would be one too many."""
+        return self.interval_s != 0 and self.count(now_s) >= self.max_loop
+
     def allow(self, now_s: float) -> bool:
         """Count one more action; False if it is one too many. A module is then to stop."""
         if self.interval_s == 0:
             return True
-        if self.count(now_s) >= self.max_loop:
+        if self.is_used_up(now_s):
             return False
         self._at.append(now_s)
         self.in_a_row += 1

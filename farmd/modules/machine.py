@@ -272,15 +272,23 @@ class ModuleMachine:
         return self._advance()
 
     def fail(
-        self, action: ModuleAction, cause: str, now_s: float, *, may_stay_ill: bool = False, starts: bool = False
+        self,
+        action: ModuleAction,
+        cause: str,
+        now_s: float,
+        *,
+        may_stay_ill: bool = False,
+        starts: bool = False,
+        has_turn: bool = False,
     ) -> list[ModuleCommand]:
         """Something is wrong, and `action` should fix it. After too many actions the module is stopped instead.
 
         The module is not stopped for that while `others_can` is False.
 
-        `may_stay_ill`: the application runs and gives bad answers, and other nodes have its clients. Then too many
-        actions leave the application running: the cause may be a database, and the application recovers with it.
+        `may_stay_ill`: the application runs and gives bad answers. Then too many actions leave it running:
+        the cause may be a database, and the application recovers with it.
         `starts`: the application did not even start.
+        `has_turn`: other nodes wait for the end of this restart, so it has no pause.
         """
         if action is ModuleAction.NONE or not self.wanted:
             return []
@@ -298,7 +306,7 @@ class ModuleMachine:
             text = f"stopped for good {self.loops.too_many}: {cause}"
             return [*self._give_up(ModuleEventType.GAVE_UP, text, cause), *self._advance()]
         rest: list[ModuleCommand] = []
-        if is_counted and self._in_vain and (not self.others_can or (self._is_farm and starts)):
+        if is_counted and self._in_vain and not has_turn and (not self.others_can or (self._is_farm and starts)):
             # Pause first: memory or a late disk may be there soon. Other nodes serve the clients, or no node can.
             rest = [Rest(min(2.0**self._in_vain, MOST_REST_S))]
             where = "" if self.others_can else "no other node can run it, so "

@@ -7,7 +7,7 @@ from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
 class Placement:
-    """The placement on all nodes. `SingleInstance` and `PrimaryStandby` override what differs for them."""
+    """A module that needs no other node. `AllNodes`, `SingleInstance` and `PrimaryStandby` override what differs."""
 
     @property
     def wait_reason(self) -> WaitReason:
@@ -18,6 +18,24 @@ class Placement:
     def can_move(self) -> bool:
         """Whether the module runs here, and another node would take it over if this node were drained."""
         return False
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the application may get clients although it answers its checks badly. Its restarts take turns."""
+        return False
+
+    @property
+    def is_dead(self) -> bool:
+        """Whether the application is known to listen on none of its ports."""
+        return False
+
+    @property
+    def serves_unwell(self) -> bool:
+        """Whether this node has clients only because the application is healthy nowhere."""
+        return False
+
+    def note_health(self) -> None:
+        """Take note that the application's state, or what its checks say, may have changed."""
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state on this node, as people know it; `state` is that of its application."""

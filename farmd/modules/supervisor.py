@@ -49,7 +49,7 @@ from farmd.modules.standby import StandbyScripts
 from farmd.modules.untried import UntriedChecks
 
 _REST_S = 0.15
-"""The pause before a command stops an application that is healthy.
+"""The pause before farmd stops an application that may have clients.
 
 The stop resets the connections that the application has not accepted yet. During the pause, other nodes take the new
 clients, and the application accepts the last of its own.
@@ -70,6 +70,8 @@ class ModuleSupervisor:
         self.config = config
         self.serving: bool | None = None
         """Whether this node has the module's clients; None until it is known."""
+        self.awaits_turn = False
+        """A restart is due, and waits for the placement (`farmd.modules.turns`)."""
         self._subscribers: list[Callable[[], None]] = []
         self.first_mark = folder / memory.FIRST
         self.has_begun = False
@@ -274,6 +276,11 @@ class ModuleSupervisor:
             self._far = resources
             self._evaluate()
 
+    def reconsider(self, *, has_turn: bool) -> None:
+        """Decide again, because the placement knows more. `has_turn`: a restart that `awaits_turn` may begin."""
+        if self.has_begun:
+            self._evaluate(has_turn=has_turn)
+
     def after_update(self, *, is_stopped: bool) -> None:
         """The package manager has ended. Checks begin anew, as after a start: what they saw meanwhile is no failure."""
         self.checks.end()
@@ -391,6 +398,7 @@ class ModuleSupervisor:
                 case RunScripts(row):
                     # Clients go before the application does.
                     served = self.serving and not self._cause and self.config.mode is ModuleMode.FARM
+                    served = served or (row.source in RUNNING and self.placement.is_usable)
                     self._settle()
                     rest_s = _REST_S if served and not self.serving else 0.0
                     self._work = asyncio.create_task(self._run(row, rest_s), name=f"scripts of {self.config.name}")
@@ -440,6 +448,7 @@ class ModuleSupervisor:
 
     def _settle_share(self) -> None:
         """Clients come after the first good look of every check, and go at the first bad one."""
+        self.placement.note_health()
         good, bad = self.checks.verdict()
         if not self.machine.serves:
             wanted, reason = False, self._cause or "its application is not running"
@@ -466,8 +475,9 @@ class ModuleSupervisor:
         """What failover rules ask for, with what the checks saw last."""
         return decide(self._rules, {**self.checks.for_rules(), **self._far}, self.checks.seen())
 
-    def _evaluate(self) -> None:
+    def _evaluate(self, *, has_turn: bool = False) -> None:
         """A check has news."""
+        self.awaits_turn = False
         if self.machine.state in RUNNING and (self.is_paused or self.placement.is_updated()):
             self._settle_share()
             return
@@ -476,7 +486,15 @@ class ModuleSupervisor:
         commands = self.machine.resources(due.waits_for, now_s, unsure=due.unsure)
         why = due.why(ModuleAction.WAIT)
         stays = self.config.mode is ModuleMode.FARM and is_about_answers(due, self.config.checks)
+        if self.placement.is_dead and not self.machine.others_can:
+            stays = False  # Left as it is, it would never serve again.
         is_due = due.action is not ModuleAction.NONE and not (stays and self.machine.left_ill)
+        if stays and self.placement.is_usable and not self.machine.loops.is_used_up(now_s):
+            if self.checks.may_pass(due.resources):
+                is_due = False
+            elif self.checks.verdict()[0] is False:
+                is_due = has_turn
+                self.awaits_turn = not has_turn
         if is_due and self.machine.busy is None and self.machine.state in RUNNING:
             # Also a swap stops the application here. It starts again where the module is allowed to run then.
             action = due.action
@@ -485,7 +503,7 @@ class ModuleSupervisor:
             self._cause = due.cause
             why = due.why(due.action)
             self._only = self._services_of(due)
-            commands += self.machine.fail(action, due.cause, now_s, may_stay_ill=stays)
+            commands += self.machine.fail(action, due.cause, now_s, may_stay_ill=stays, has_turn=has_turn)
         if commands:
             self._execute(commands, why)
         else:

@@ -16,7 +16,7 @@ from farmd.base.lack import may_be_gone
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 from farmd.modules.memory import MemoryFile, content_of
 
-_PACE = ("interval_s", "rise", "fall")
+_PACE = ("interval_s", "rise", "fall", "sets_weight")
 """These settings cannot make a good look bad, so a check stays the same check if they change."""
 
 

@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import Refused
 from farmd.base.terminal import printable
 from farmd.config.module import store
-from farmd.config.module.extend import extended
+from farmd.config.module.extend import extended, with_access_logs
 from farmd.config.module.folder import MODULES, load_any
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.source import is_source, name_of
-from farmd.config.module.values import MIRROR_PORT
+from farmd.config.module.values import MIRROR_PORT, Balance
 from farmd.config.safekit.package import is_package
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
@@ -60,6 +60,8 @@ class NewModule:
     """By default that of `source`."""
     wanted: ReadyOptions = field(default_factory=ReadyOptions)
     macros: Mapping[str, str] = field(default_factory=dict)
+    access_logs: tuple[str, ...] = ()
+    """For a ready module, beside those that it names."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
@@ -75,8 +77,8 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     result = "replaced" if replaces else "up to date" if os.path.isdir(folder) else "added"
     with store.undone_if_refused(config, name):
         if not is_source(source):
-            yield from _add_ready(cluster, config, source, name, wanted, operator)
-        elif wanted == ReadyOptions():
+            yield from _add_ready(cluster, config, new, name, operator)
+        elif wanted == ReadyOptions() and not new.access_logs:
             found: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, found.append)
@@ -109,10 +111,10 @@ def _backup_remark(folder: Path) -> str:
     )
 
 
-def _add_ready(
-    cluster: Clients, config: Path, source: Path, name: str, wanted: ReadyOptions, operator: Operator
-) -> Steps[None]:
-    """Write the ready module `source` beside `config` as `name`. The person sees only a plan that passed the checks."""
+def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
+    """Write the ready module `new` beside `config` as `name`. The person sees only a plan that passed the checks."""
+    source = new.source
+    wanted = new.wanted
     try:
         plan = _plan(cluster, source.name, name, wanted)
     except Refused as error:
@@ -121,9 +123,12 @@ def _add_ready(
         operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
         plan = _plan(cluster, source.name, name, wanted)
     current = config.absolute().parent / MODULES / name
-    with _drafted(current, plan["text"], source) as draft:
+    plan["text"] = with_access_logs(plan["text"], new.access_logs)
+    with _drafted(current, plan["text"], new) as draft:
         with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.
+        if new.access_logs and load_any(draft).balance is Balance.FIXED:
+            plan["notes"].append(f'access logs are read only with balance = "load": see `farmctl module edit {name}`')
         if is_managed(config) and wanted.other:
             # The servers' check needs the mirror's port.
             pair = tables(plan["text"])
@@ -137,22 +142,22 @@ def _add_ready(
             remark = f"there is nothing to add. To change or remove a setting, run `farmctl module edit {name}`"
             yield Progress("plan", remark, kind="remark")
             return
-    with _drafted(current, plan["text"], source) as draft:  # The module may have changed while the person read.
+    with _drafted(current, plan["text"], new) as draft:  # The module may have changed while the person read.
         store.add(config, draft, {}, name)
 
 
 @contextmanager
-def _drafted(current: Path, plan: str, source: Path) -> Iterator[Path]:
+def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
     """Yield a temporary folder with the planned module. It has all files and settings of the module in `current`."""
     if is_package(current):
         raise MODULE_EXISTS.error(module=current.name)
     if current.is_dir():
         text = extended(read_text(current / MODULE_FILE), plan, current / MODULE_FILE)
         with store.copied(current, {}, lambda _: None) as draft:
-            (draft / MODULE_FILE).write_bytes(text.encode())
+            (draft / MODULE_FILE).write_bytes(with_access_logs(text, new.access_logs).encode())
             yield draft
     else:
-        with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(source, Path(folder)):
+        with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(new.source, Path(folder)):
             Path(folder, MODULE_FILE).write_bytes(plan.encode())
             yield Path(folder)
 

@@ -146,6 +146,9 @@ class StoryBook:
                 ):
                     draft.awaits = ""
             return
+        if moment.kind == EventType.SHARE_ADJUSTED:
+            self._adjusted(number, moment)
+            return
         if moment.kind == EventType.VIEW_STARTED:
             self._first = moment.data["members"][:1] in ([], [self._me])
         if moment.kind == EventType.MEMBER_FAILED:
@@ -163,7 +166,7 @@ class StoryBook:
                 draft.module,
                 moment.kind,
             ) == (module, ModuleEventType.TAKES_OVER)
-        going_on = [draft for draft in self._open if not draft.is_over]
+        going_on = [draft for draft in self._open if not draft.is_over and draft.kind != EventType.SHARE_ADJUSTED]
         for draft in going_on:
             if moment.kind in _OF_VIEWS or (self._me in draft.nodes and draft.module == module):
                 draft.last_ms = max(draft.last_ms, moment.at_ms + moment.late_ms)
@@ -197,6 +200,17 @@ class StoryBook:
     def drafts(self) -> tuple[Draft, ...]:
         """Stories that go on."""
         return tuple(self._open)
+
+    def _adjusted(self, number: int, moment: Moment) -> None:
+        """A lowered share has a story of its own, until it is whole again. A mild relapse soon after has none."""
+        group = str(moment.data["group"])
+        own = [one for one in self._open if (one.kind, one.module) == (moment.kind, group)]
+        if not own and (moment.data["is_first"] or not moment.data["percent"]):
+            self._begin(number, moment, group, self._me, is_command=False)
+            own = self._open[-1:]
+        for draft in own:
+            draft.last_ms = moment.at_ms
+            draft.awaits = moment.kind if moment.data["percent"] < 100 else ""
 
     def _lost(self, number: int, moment: Moment) -> None:
         node = moment.member

@@ -60,6 +60,8 @@ class StoryText:
 
 def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -> StoryText:
     """The story of `draft`; `moments` are those of all nodes, in order of time. The services `down` have no node."""
+    if draft.kind == EventType.SHARE_ADJUSTED:
+        return _adjusted(draft, moments)
     if draft.module:
         story = _takeover(draft, moments) if draft.kind == ModuleEventType.TAKES_OVER else _module(draft, moments, down)
         more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
@@ -469,6 +471,22 @@ def _host(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Story
     return StoryText(
         cause, (f"{node}: {cause}",), needs_help=EventType.HOST_TROUBLE in kinds and EventType.HOST_MENDED not in kinds
     )
+
+
+def _adjusted(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+    """This node took fewer clients of a group, because they fared worse than on the other nodes."""
+    node = draft.nodes[0]
+    subject = (draft.kind, node, draft.module)
+    own = [one for one in moments if (one.kind, one.node, one.data.get("group")) == subject]
+    own = [one for one in own if one.at_ms >= draft.began_ms]
+    percents = [one.data["percent"] for one in own]
+    cause = own[0].cause if own else "its clients fared worse than the others"
+    story = StoryText(cause, (f"{node} left new clients of {draft.module} to the other nodes, because {cause}",))
+    if 0 in percents:
+        story = _ending(story, "It failed the few that it kept, so it took none for a while")
+    if percents[-1:] == [100]:
+        return _ending(story, f"It had its whole share again after {span(own[-1].at_ms - draft.began_ms)}")
+    return _unfinished(story, "It does not have its whole share yet: see `farmctl status`")
 
 
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:

@@ -50,6 +50,12 @@ vip = "{VIP}"
 protocol = "tcp"
 port = 80
 """
+METER = """
+import pathlib
+from farmd.filter.meter import TrafficMeter
+total = TrafficMeter(pathlib.Path("/sys/fs/bpf/farmd")).totals([1])[1]
+print("client, in the meter:", "answered" if total.connections and any(total.answers) else total)
+"""
 # The fence alone, as with `delivery = "external"`. It has no lease, so the application must fall silent.
 FENCE = """
 import os, pathlib, socket
@@ -89,6 +95,7 @@ def main():
     group.mkdir()
     daemon = subprocess.Popen(["sh", "-c", f'echo $$ >{group}/cgroup.procs; exec "$@"', "sh", *as_unit("farmd")])
     report("with a lease", VIP, "page", daemon)
+    subprocess.run(as_unit(sys.executable, "-c", METER), check=True)
 
     for pid in (group / "cgroup.procs").read_text().split():
         os.kill(int(pid), signal.SIGSTOP)

@@ -37,6 +37,7 @@ def test_filter_and_fence_act_under_a_stock_kernel(package, tmp_path, debian, li
     assert result.kernel.startswith(linux)
     assert dict(re.findall(r"client, (.*): (\w+)", result.console)) == {
         "with a lease": "page",
+        "in the meter": "answered",
         "after the lease": "nothing",
         "before the fence": "page",
         "behind the fence": "nothing",

@@ -29,7 +29,7 @@ process = "nginx"
 arguments = "master process.*@RUN@"
 
 [[check]]
-http = "http://{VIP}:{PORT}/"
+http = "http://{VIP}:{PORT}/health"
 interval = "500ms"
 """
 
@@ -43,6 +43,7 @@ http {
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
     server {
         listen @PORT@; listen [::]:@PORT@;
+        location /health { if (-e @RUN@/sick) { return 503; } return 200; }
         location / { add_header Farm-Connection @NODE@/; return 200 "@NODE@\\n"; }
     }
 }

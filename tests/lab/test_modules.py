@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -100,6 +101,32 @@ def test_a_restart_by_order_costs_no_new_client_anything(web: LabModule) -> None
     seen = newcomers.since(began)
     assert [one for one in seen if one.fate is not Fate.ANSWERED] == []
     web.farm.wait("all serve", web.whole, seconds=100)
+
+
+def test_a_check_that_fails_on_all_nodes_costs_no_client_and_leaves_them_spread(web: LabModule) -> None:
+    before = {node: web.farm.last_event(node) for node in web.nodes}
+
+    def have_restarted() -> bool:
+        return all("web is UP (Ready)" in log_of(web.farm, node, before[node]) for node in web.nodes)
+
+    with Newcomers(web.farm.lab.plan, every_s=0.01, port=PORT, ipv6=False) as newcomers:
+        try:
+            for node in web.nodes:
+                (web.run_dir(node) / "sick").touch()
+            web.farm.wait("each has had its turn", have_restarted, seconds=100)
+            web.farm.wait("all have clients", lambda: web.serving() == set(web.nodes), seconds=100)
+            spread_ns = time.time_ns()
+            web.farm.wait("enough clients have come", lambda: len(newcomers.since(spread_ns)) > 200)
+            shares = Counter(one.node for one in newcomers.since(spread_ns))
+            problems = web.farm.status("node1")["problems"]
+        finally:
+            for node in web.nodes:
+                (web.run_dir(node) / "sick").unlink(missing_ok=True)
+        web.farm.wait("all are healthy", web.whole, seconds=100)
+
+    assert [one for one in newcomers.since(0) if one.fate is not Fate.ANSWERED] == []
+    assert max(shares.values()) < 0.6 * shares.total(), shares
+    assert any("503" in one["text"] for one in problems), problems
 
 
 @contextmanager

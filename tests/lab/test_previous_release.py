@@ -26,7 +26,7 @@ def test_a_cluster_is_upgraded_while_it_serves_and_fails_over_meanwhile(
 ) -> None:
     """Old engines watch the first two failovers."""
     with started_from(previous_release(tmp_path, commit)):
-        farm = make_farm()
+        farm = make_farm(balance=False)
     with traffic(farm) as running:
         for node in NODES:
             before, view, seen = running.tally(), farm.status(node)["view"], farm.last_event(node)

@@ -93,7 +93,7 @@ def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
 @pytest.mark.rotates(1, group="refusals")
 def test_a_new_timing_is_refused_beside_the_previous_release(make_farm: MakeFarm, tmp_path: Path) -> None:
     with started_from(previous_release(tmp_path)):
-        farm = make_farm(console=True)
+        farm = make_farm(console=True, balance=False)
     upgrade(farm, "node1", ROOT)
     rewrite(farm, ["node1"], replaced('timing = "default"', OWN))
     assert "timing-needs-upgrade" in ctl(farm, "node1", "apply").stderr

@@ -12,7 +12,8 @@ static struct {
 	struct farm_counts *counts; // of the rule below
 	__u32 counted_rule;
 	__u32 countings; // how often it asked for a counter
-	__u32 group;	 // of the last bucket whose state it read
+	__u32 meterings;
+	__u32 group; // of the last bucket whose state it read
 	__u32 bucket;
 	struct farm_sample *reserved;
 	struct farm_sample told; // the last sample for a tracer; here a trace is always open
@@ -135,6 +136,13 @@ void *bpf_map_lookup_elem(const void *map, const void *key)
 		return slot->age == running.node->age && slot->map == map && !memcmp(slot->key, key, sizeof(slot->key))
 			   ? slot->value
 			   : NULL;
+	}
+	if (map == &farm_traffic) {
+		static struct farm_traffic traffic;
+
+		require(!running.explaining, "the twin measures nothing");
+		running.meterings++;
+		return &traffic;
 	}
 	require(map == &farm_counters, "only maps of its own are looked up");
 	REQUIRE_INITIALIZED(key, sizeof(index));
@@ -400,6 +408,7 @@ static void check_twin(struct node *node, const struct request *request, const _
 	struct xdp_md ctx;
 	__u32 verdict = run(farm_filter, node, request, frame, &ctx);
 
+	require(running.meterings <= (verdict == XDP_PASS && reply->rule), "only what is accepted is measured, once");
 	require(verdict == reply->verdict, "the twin tells the verdict");
 	require(frame_bytes(&ctx) == frame_bytes(out) && !memcmp((void *)ctx.data, (void *)out->data, frame_bytes(out)),
 		"the twin changes the frame alike");

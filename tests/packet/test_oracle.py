@@ -82,6 +82,8 @@ def _frame_for(rule: Rule) -> bytes:
         ("farm_tables", "struct farm_table[FARM_GENERATIONS]"),
         ("farm_planes", "struct farm_bitmaps[FARM_GROUPS]"),
         ("farm_counters", "struct farm_counts"),
+        ("farm_meter", "struct farm_meter"),
+        ("farm_traffic", "struct farm_traffic"),
         ("farm_fragments", "struct farm_outcome"),
         ("farm_lease", "unsigned long long[2]"),
     ],

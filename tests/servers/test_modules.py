@@ -88,6 +88,15 @@ def test_nginx_is_found_served_and_restarted_when_it_is_killed(lab: Lab) -> None
     Farm(lab).wait("nginx serves again", lambda: answer(lab) == "node1\n")
 
 
+def test_farmd_may_read_the_access_log_that_the_template_names(lab: Lab) -> None:
+    server = lab.server("node1")
+    log = "/var/log/nginx/access.log"
+    server.run(["sh", "-c", f"echo >>{log}; chown www-data:adm {log}; chmod 640 {log}"])
+    open_files = ["sh", "-c", "readlink /proc/$(systemctl show --value --property=MainPID farmd)/fd/*"]
+
+    Farm(lab).wait("farmd has the log open", lambda: bool(answer(lab)) and log in server.run(open_files).stdout)
+
+
 def test_a_mistyped_service_is_refused_and_nginx_serves_on(lab: Lab) -> None:
     server = lab.server("node1")
     file = server.path("/etc/farmd/modules/nginx/module.toml")

@@ -45,7 +45,7 @@ def farm(module_farm: MakeFarm, previous: Path) -> Farm:  # noqa: F811
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Lab, "_start_daemon", start)
-        return module_farm(delivery=Delivery.DIRECTED)
+        return module_farm(delivery=Delivery.DIRECTED, balance=False)
 
 
 def unmarked_peers(farm: Farm, node: str) -> set[str]:

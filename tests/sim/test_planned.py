@@ -18,7 +18,7 @@ from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import ConfigId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.host import Service
-from tests.sim.world import MS, SECOND, Farm, World
+from tests.sim.world import MS, SECOND, Farm
 
 N0, N1, N2, N3 = map(NodeId, range(4))
 
@@ -189,25 +189,6 @@ def test_slow_lines_cost_no_connection(seed: int) -> None:
                 assert not here.own & ~here.fresh & there.held, "a stack would reset connections that live elsewhere"
 
 
-def soon_over(world: World) -> None:
-    """Connections of moved buckets are kept for five seconds."""
-    for host in world.hosts.values():
-        assert host.node is not None
-        object.__setattr__(host.node._state.settings, "drain_deadline_ns", 5 * SECOND)
-
-
-def test_each_move_has_the_whole_drain_deadline() -> None:
-    world = formed(Farm(3))
-    soon_over(world)
-    world.request(N0, SetWeight(N1, 50, None))
-    wait(world, 4 * SECOND)
-    world.request(N0, Drain(N1))
-    wait(world, 4 * SECOND)
-    assert status(world, 1).bitmaps[0].held.bit_count() > BUCKETS // 4, "the first move is eight seconds old"
-    wait(world, 2 * SECOND)
-    assert status(world, 1).bitmaps[0].held == 0
-
-
 def test_a_holder_that_one_node_does_not_hear_goes_on_holding() -> None:
     """Else that node would reset the connections that a drain keeps."""
     world = formed(Farm(3))
@@ -220,19 +201,6 @@ def test_a_holder_that_one_node_does_not_hear_goes_on_holding() -> None:
     world.power_off(N1)
     wait(world, 2 * SECOND)
     assert status(world, 0).bitmaps[0].fresh == 0, "now it is dead"
-
-
-@pytest.mark.long
-def test_held_and_fresh_end_at_the_drain_deadline() -> None:
-    world = formed(Farm(3))
-    soon_over(world)
-    world.request(N0, Drain(N1))
-    wait(world, 4 * SECOND)
-    assert status(world, 1).bitmaps[0].held
-    assert status(world, 0).bitmaps[0].fresh
-    wait(world, 2 * SECOND)
-    assert status(world, 1).bitmaps[0].held == 0
-    assert status(world, 0).bitmaps[0].fresh == 0
 
 
 def test_ready_gives_the_node_its_share_back() -> None:

@@ -25,7 +25,7 @@ COMMON = {"model", "base", "config", "findings"}
 _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
-    *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync"),
+    *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
     "mirror.connection",  # For the calls to an agent.
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
@@ -39,6 +39,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "config": {"model", "base", "findings"},
     "compat": set(),  # Each file is in the layer of whoever imports it: see `_layer_imports`.
     "client": COMMON,
+    "balancing": COMMON,
     "filter": COMMON,
     "host": COMMON,
     "cluster.protocol": COMMON,

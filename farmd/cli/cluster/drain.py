@@ -59,8 +59,7 @@ def undrain(
 
     If NODE has left or is joining, the command waits until it is in the cluster. It exits 7 if that takes over 20 s.
     If NODE still waits to leave, the command watches it for 5 seconds, and exits 8 if it goes all the same.
-    NODE need not get the same clients as before. On every node, the open connections of clients that move have an hour
-    to end (`drain_deadline_s`).
+    NODE need not get the same clients as before. Open connections stay where they are, without a deadline.
 
     With --alone NODE serves without quorum, until the quorum is back. Use --alone only when the other
     nodes are switched off. If they run and only cannot be reached, clients get answers from both sides, and both

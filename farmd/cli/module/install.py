@@ -66,6 +66,14 @@ DirectoryOption = Annotated[
         help="Ready module with data: a directory to mirror (farmd finds those of a database); repeatable",
     ),
 ]
+AccessLogOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--access-log",
+        metavar="PATH",
+        help="Ready module on all nodes: an access log in which farmd looks for HTTP errors; repeatable",
+    ),
+]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep the data in an image, e.g. 20G")
 ]
@@ -162,6 +170,7 @@ def add(
     other: WithOption = "",
     directory: DirectoryOption = None,
     image: ImageOption = "",
+    access_log: AccessLogOption = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
@@ -184,7 +193,7 @@ def add(
         show_ready(session)
         return
     wanted = ReadyOptions(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
-    request = NewModule(source, name, wanted, parse_settings(settings or []))
+    request = NewModule(source, name, wanted, parse_settings(settings or []), tuple(access_log or ()))
     session.follow(add_module(session, config, request, TerminalOperator(session, yes)))
 
 

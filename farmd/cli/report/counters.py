@@ -3,8 +3,15 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
+
+if TYPE_CHECKING:
+    from farmd.model.answers import TrafficData
+
+_TRAFFIC = ("CONNECTIONS", "BYTES IN", "BYTES OUT", "RESETS", "ERRORS", "WAITING", "ANSWERS", "MEAN")
 
 
 @verb(any_node=True)
@@ -12,8 +19,20 @@ def counters(session: Session) -> None:
     """Show how many packets were accepted and dropped, and why.
 
     The numbers are for this node, by rule, verdict and reason. They count from the first load of the filter.
+
+    The second table has each rule's traffic. A request is data from a client, and the next data back is its answer.
+    WAITING requests have no answer now. MEAN is the time to the answer. ERRORS are statuses from 500 in plain HTTP.
     """
     answer = session.client().counters()
     ordered = sorted(answer.data["counters"], key=lambda one: (one["rule"] or "", one["verdict"], one["reason"]))
     rows = [(one["rule"] or "", one["verdict"], one["reason"], str(one["packets"])) for one in ordered]
-    session.show(answer, table(("RULE", "VERDICT", "REASON", "PACKETS"), rows, right=("PACKETS",)))
+    shown = table(("RULE", "VERDICT", "REASON", "PACKETS"), rows, right=("PACKETS",))
+    if traffic := answer.data.get("traffic"):
+        shown += "\n\n" + table(("RULE", *_TRAFFIC), list(map(_traffic_row, traffic)), right=_TRAFFIC)
+    session.show(answer, shown)
+
+
+def _traffic_row(one: TrafficData) -> tuple[str, ...]:
+    counts = (one["connections"], one["bytes_in"], one["bytes_out"], one["resets"], one["errors"], one["waiting"])
+    mean = f"{1000 * one['response_seconds'] / one['answers']:.1f} ms" if one["answers"] else ""
+    return (one["rule"], *map(str, counts), str(one["answers"]), mean)

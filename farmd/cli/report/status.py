@@ -135,6 +135,7 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     blocks += [_services(health, style) if status["farm"] else "", _modules(answer, said or {}, style)]
     if status["farm"] and not is_explained(status):
         blocks += [_facts(status, now, health), _members(status, now, style), _groups(status), _moved_away(status)]
+        blocks.append(_lowered_weights({**(said or {}), answer.node: status}))
     if status["rules"]:
         head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
         rows = [
@@ -157,6 +158,16 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
 def _services(health: HealthVerdict, style: Style) -> str:
     rows = [(one.name, one.state, some_of(one.nodes) if one.nodes else "", one.code) for one in health.services]
     return table(("SERVICE", "VERDICT", "ON", "CAUSE"), rows, style=style, colours=_VERDICT_COLOURS) if rows else ""
+
+
+def _lowered_weights(said: Said) -> str:
+    lines = (
+        f"{node} has weight {one['weight']} of {one['ceiling']} in {one['group']}: {printable(one['reason'])}"
+        for node, status in said.items()
+        if not isinstance(status, str)
+        for one in status.get("weight_limits", ())
+    )
+    return "\n".join(sorted(lines))
 
 
 def _mirrors(mirrors: Sequence[MirrorData]) -> str:

@@ -15,6 +15,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import arguments_of, request_of
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.values.requests import Request
+from farmd.model.nodes import NodeId
 from farmd.model.rules import Address
 from farmd.model.view import ConfigId
 
@@ -33,6 +34,15 @@ class VoteIntent:
 
     is_wanted: Annotated[bool, WireName("wanted")]
     boot: int
+
+
+@dataclass(frozen=True, slots=True)
+class HeardTraffic:
+    """A peer's latest `TrafficReports`, and when they arrived."""
+
+    node: NodeId
+    at_ns: int
+    packed: bytes
 
 
 class EngineCall(DeclaredCall[Reply]):
@@ -66,6 +76,8 @@ class SetHealth(EngineCall[None], name="hinder"):
     group: int
     is_unavailable: Annotated[bool, WireName("there")]
     is_commanded: Annotated[bool, WireName("ordered")] = False
+    is_last_resort: Annotated[bool, SPARSE] = False
+    """Though unavailable, the node can serve if no node is healthy. An engine of release f4aa1ade ignores it."""
 
 
 class SetHost(EngineCall[None], name="host"):
@@ -106,6 +118,12 @@ class ForgetHeld(EngineCall[None], name="forget-held"):
 
     bitmaps: Annotated[list[Annotated[int, WireForm("{:x}".format, lambda text: int(text, 16))]], WireName("planes")]
     ballot: str
+
+
+class ExchangeTraffic(EngineCall[list[HeardTraffic]], name="traffic", reply_key="heard"):
+    """Send these reports, if any, to all peers, and return theirs. An engine of release f4aa1ade does not know it."""
+
+    packed: bytes
 
 
 class SetVips(EngineCall[None], name="service"):

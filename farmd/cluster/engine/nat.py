@@ -27,8 +27,10 @@ _REST = 10
 Elapsed time would not do. A farmd that has just started is busy, and the first clients wait for its next poll."""
 _LONGEST_S = 10.0
 """The longest pause. What was noted more than 30 s ago counts as over, and a poll itself may take some seconds."""
-_COUNT_REST = 100
-"""As `_REST`, of the elapsed time, while no bucket is in transition. Only a number in `status` needs that poll."""
+_CALM_REST = 100
+"""As `_REST`, once the filter knows the connections of the last move. Buckets may stay in transition for days."""
+_FIRST_CLIENT_S = 1.0
+"""`_CALM_REST` makes no longer pause while NAT may serve a port that the filter was not told: a client would wait."""
 
 
 class NatWatch:
@@ -37,7 +39,9 @@ class NatWatch:
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
         self._hash_key = hash_key
-        self._rules = RuleBook(config.placing_rules())
+        rules = config.placing_rules()
+        self._rules = RuleBook(rules)
+        self._port_count = sum(len(rule.ports) for rule in rules if rule.protocol is Protocol.TCP)
         self._known: dict[ClientConnection, tuple[int, int]] = {}
         self._ports: dict[ClientConnection, tuple[int, int]] = {}
         """Each VIP and port on which NAT has ever passed a connection on, in the form that the filter is told."""
@@ -70,7 +74,7 @@ class NatWatch:
         began = monotonic()
         if began >= self._next_count_s:
             self._counted = list(self._find()[0].values())
-            self._next_count_s = began + _COUNT_REST * (monotonic() - began)
+            self._next_count_s = began + _CALM_REST * (monotonic() - began)
         return self._counted
 
     def poll(self, ballot: Ballot | None, now_ns: int) -> None:
@@ -84,9 +88,16 @@ class NatWatch:
         if found or ended:
             for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
                 forget(ends)
+        is_calm = ballot is not None and ballot == self._ballot and self._ports.keys() <= self._known.keys()
         self._known, self._ballot = found, ballot
-        took = thread_time() - began
-        self._next_s = monotonic() + max(_AGAIN_S, min(_REST * took, _LONGEST_S))
+        self._next_s = monotonic() + self._pause_s(thread_time() - began, is_calm=is_calm)
+
+    def _pause_s(self, took_s: float, *, is_calm: bool) -> float:
+        pause_s = max(_AGAIN_S, _REST * took_s)
+        if is_calm:
+            most_s = _LONGEST_S if len(self._ports) == self._port_count else _FIRST_CLIENT_S
+            pause_s = max(pause_s, min(_CALM_REST * took_s, most_s))
+        return min(pause_s, _LONGEST_S)
 
     def _find(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
         """Group and bucket of each connection, and the half-open connections among them."""

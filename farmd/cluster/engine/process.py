@@ -71,7 +71,7 @@ from farmd.cluster.protocol.values.commands import (
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, heartbeat_in
+from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, TrafficReports, heartbeat_in
 from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
@@ -148,6 +148,7 @@ class Engine:
             self._offers.answered,
             self._plan,
         )
+        self._traffic: dict[NodeId, calls.HeardTraffic] = {}
         self._directed = None
         if controls.bitmaps is not None and controls.routes is not None:
             self._directed = Directed(config, controls.bitmaps, controls.routes, names, transport.ask, self._send)
@@ -246,7 +247,9 @@ class Engine:
         sender, _, message = opened
         if (heartbeat := heartbeat_in(message)) is not None and self._node.expects_each_heartbeat(sender):
             self._pauses.heard(sender, heartbeat.line or heartbeat.boot, arrived_ns)
-        if not isinstance(message, Macs):
+        if isinstance(message, TrafficReports):
+            self._traffic[sender] = calls.HeardTraffic(sender, arrived_ns, message.packed)
+        elif not isinstance(message, Macs):
             if commands := self._node.receive(now, sender, message, arrived_ns):
                 self._carry_out(commands)
         elif self._directed is not None:
@@ -384,6 +387,10 @@ class Engine:
                 return call.reply(calls.VersionedReport(self._report(now), __version__))
             case calls.TakePauses():
                 return call.reply(self._pauses.take(now))
+            case calls.ExchangeTraffic():
+                self._catch_up()
+                self._execute([Send(None, TrafficReports(call.packed), is_routine=True)] if call.packed else [])
+                return call.reply(list(self._traffic.values()))
             case calls.RequestView():
                 self._execute(self._node.request(now, call.request, is_lasting=call.is_lasting))
             case calls.SetConnections() if call.ballot == str(self._node.view.ballot):
@@ -394,6 +401,7 @@ class Engine:
             case calls.Pulse() | calls.SetConnections() | calls.ForgetHeld():
                 pass  # The answer proves that we live. What was counted under an older view is counted again.
             case calls.SetHealth():
+                self._node.set_last_resort(call.group, call.is_last_resort)
                 self._mark_unavailable(
                     call.group, Unavailability.NOT_WELL, call.is_unavailable, is_commanded=call.is_commanded
                 )
@@ -467,6 +475,7 @@ class Engine:
             bitmaps=tuple(self._filter.bitmaps[: len(status.bitmaps)]),
             peers=tuple(map(PeerReport.of, status.peers)),
             founded=status.founded,
+            last_resort=self._node.last_resort,
             voters=status.voters,
             is_asking=status.is_asking,
             is_stopping=self._gentle.has_begun,

@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Annotated, Any, Self
 
-from farmd.base.net.codec import FLAT, ROW, WireForm, WireName, partial_form
+from farmd.base.net.codec import FLAT, ROW, SPARSE, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.binary import read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.compat.sentences import engine_warning
@@ -89,6 +89,8 @@ class EngineReport:
     """The engine was told to stop, and drains its node first."""
     unanswered: frozenset[int] | None = None
     """Rules, by index, that this node gives away because their probes fail. None: this engine cannot do that."""
+    last_resort: Annotated[frozenset[int], SPARSE] = frozenset()
+    """The groups that this node serves only if no node is healthy."""
 
     @property
     def heard(self) -> set[NodeId]:

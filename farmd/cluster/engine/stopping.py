@@ -13,12 +13,13 @@ from collections.abc import Callable, Collection, Mapping
 from farmd.base.clock import boot_ns
 from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.settings.engine_config import EngineConfig
+from farmd.cluster.engine.socket_counter import PortCounter
 from farmd.cluster.engine.unattended import has_data
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Leave, Request
-from farmd.host.net import conntrack, sockets
+from farmd.host.net import conntrack
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
+from farmd.model.rules import ALL_PORTS, Address
 from farmd.model.view import ConfigId
 
 DRAIN_NS = 25_000_000_000
@@ -81,5 +82,6 @@ class GentleStop:
 
 
 def _await_no_connections(vips: Collection[Address]) -> None:
-    while any(not one.lingering for one in sockets.connections(vips)) or any(conntrack.all_passed_on(vips).values()):
+    sockets = PortCounter(dict.fromkeys(vips, (ALL_PORTS,)))
+    while sockets.count() or any(conntrack.all_passed_on(vips).values()):
         time.sleep(5 * _POLL_S)

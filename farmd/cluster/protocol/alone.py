@@ -43,7 +43,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     allowed = _allowed(state, now_ns)
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
         state.alone = False
-        close(state, now_ns)
+        close(state)
         third = "the tiebreaker" if state.settings.tiebreaker else "an answer from the gateway"
         state.emit(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
         return

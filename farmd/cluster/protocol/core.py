@@ -68,15 +68,13 @@ from farmd.cluster.protocol.serving import (
     begin,
     bring_up,
     check_clear,
-    check_settled,
     close,
-    drop_held,
     echo,
     expire,
     help_on,
-    next_settling_ns,
     promise,
 )
+from farmd.cluster.protocol.settling import check_held, check_settled, drop_held, note_claims
 from farmd.cluster.protocol.status import MemberStates
 from farmd.cluster.protocol.tiebreaker import GRANT_NS
 from farmd.cluster.protocol.values.commands import Command, Halt, NodeStatus, Send, WriteBitmaps, WriteLease
@@ -170,6 +168,7 @@ class Node:
             case Propose():
                 self._on_propose(now_ns, sender, message)
             case Promise():
+                note_claims(state, peer, message)
                 self._election.on_promise(now_ns, sender, message)
             case Start():
                 begin(state, now_ns, message)
@@ -242,9 +241,6 @@ class Node:
             times.append(state.clear_at_ns)
         if not state.voting:
             times.append(state.silent_until_ns)
-        settling_ns = next_settling_ns(state)
-        if settling_ns != NEVER_NS:
-            times.append(settling_ns)
         return min(times)
 
     def request(self, now_ns: int, request: Request, *, is_lasting: bool = False) -> list[Command]:
@@ -259,7 +255,7 @@ class Node:
     def forget_held(self, now_ns: int, group: int, buckets: int) -> list[Command]:
         """The daemon saw no connection left in these held buckets."""
         self._state.pace.rest = None
-        drop_held(self._state, now_ns, group, buckets)
+        drop_held(self._state, group, buckets)
         return self._done()
 
     def offer(self, now_ns: int, *known: Settings) -> list[Command]:
@@ -318,6 +314,15 @@ class Node:
         mark_unavailable(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
         beat(self._state, now_ns)
         return self._tick(now_ns)
+
+    def set_last_resort(self, group: int, is_last_resort: bool) -> None:
+        """See `Fitness.set_last_resort`. Call `mark_unavailable` next."""
+        self._state.fitness.set_last_resort(group, is_last_resort)
+
+    @property
+    def last_resort(self) -> frozenset[int]:
+        """The groups that this node serves only if no node is healthy."""
+        return self._state.fitness.last_resort
 
     def stalled(self, now_ns: int, for_ns: int) -> list[Command]:
         """Rule 8: this process did not run for `for_ns`; the shell has dropped what waited in its sockets."""
@@ -407,7 +412,7 @@ class Node:
         peer.idle_ns = (arrived_ns if peer.idle_ns == NEVER_NS else peer.idle_ns) if idle else NEVER_NS
         if (heartbeat.ballot < state.view.ballot or (same and not heartbeat.started)) and state.started:
             bring_up(state, now_ns, peer)
-        if not heartbeat.holding:
+        if heartbeat is not before and not heartbeat.holding:
             check_settled(state, now_ns)
 
     def _on_propose(self, now_ns: int, sender: NodeId, proposal: Propose) -> None:
@@ -457,6 +462,7 @@ class Node:
     def _beat(self, now_ns: int) -> None:
         state = self._state
         self._plan_beat(now_ns)
+        check_held(state, now_ns)
         check_settled(state, now_ns)
         alone.extend(state, now_ns)
         beat_regularly(state, now_ns)
@@ -472,7 +478,7 @@ class Node:
             # Stay a heartbeat longer as a voter, so that the others' new view gets its first echoes.
             self._halt_ns = now_ns + (state.heartbeat_ns if out else 0)
         if now_ns >= self._halt_ns:
-            close(state, now_ns)
+            close(state)
             state.halted = True
             state.out += [Send(None, Goodbye(state.boot)), Halt()]
         return state.halted

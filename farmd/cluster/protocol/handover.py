@@ -48,7 +48,7 @@ _PLAIN = {
     "lost": "lost",
     "holding": "holding",
     "fresh": "fresh",
-    "held_since_ns": "held_since_ns",
+    "held_since_ns": "draining_since_ns",
     # Serving without a majority.
     "alone": "alone",
     "gateway": "gateway",
@@ -94,6 +94,7 @@ def export_state(state: State) -> Handover | None:
         "hindrances": [
             [*key, count] for key, count in state.fitness.there.items() if key[1] is Unavailability.NOT_WELL
         ],
+        **({"last_resort": sorted(state.fitness.last_resort)} if state.fitness.last_resort else {}),
         "peers": {
             node: {key: getattr(peer, name) for key, name in _PLAIN_OF_PEER.items()}
             | {
@@ -129,6 +130,7 @@ def import_state(state: State, now_ns: int, handover: Handover) -> None:
     state.last_started, state.replaced = _view(handover["last_started"]), _view(handover["replaced"])
     for node, known in handover["peers"].items():
         state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), known)
+    state.fitness.last_resort = frozenset(handover.get("last_resort", ()))  # Not in release f4aa1ade.
     for group, cause, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Unavailability(cause), count)
     _take_filter(state, handover)

@@ -20,7 +20,7 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
     force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
     if force is not None and (state.tables is None or state.tables.config_id != force.config_id):
         # We lacked the configuration in force. The view may still give us a share, if its proposer did not know that.
-        write(state, now_ns, without_taken(state, state.view, force, bitmaps_under(state, force)))
+        write(state, without_taken(state, state.view, force, bitmaps_under(state, force)))
         use_config(state, now_ns, force)
         state.shares = state.view.shares(state.me, state.bitmap_of)
         state.contested = state.start.contested if state.start is not None else (0,) * len(state.shares)

@@ -13,6 +13,7 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.next_view import is_calm
 from farmd.cluster.protocol.serving import echo
+from farmd.cluster.protocol.settling import next_held_check_ns
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.model.view import NO_BALLOT
 
@@ -39,6 +40,8 @@ def find_rest(state: State, now_ns: int) -> NodeRest | None:
 
 def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
     """Send the heartbeat that is due, if the node is still at rest."""
+    if now_ns >= next_held_check_ns(state):
+        return False
     late_ns, old_seq = now_ns - state.heartbeat_ns * 3 // 2, state.seq - 1
     for peer in rest.direct:
         if peer.mutual_ns < late_ns or peer.mine_seq < old_seq:
@@ -69,7 +72,7 @@ def _is_well_leased(state: State, now_ns: int) -> bool:
 def _is_settled(state: State) -> bool:
     voter_set = state.view.voter_set
     is_changing = state.writing is not None or state.disk != voter_set or voter_set.lists != (state.settings.voters,)
-    is_moving = state.holding or state.fresh or min(state.replay_ns, state.fitness.next_ns()) < FAR_NS
+    is_moving = min(state.replay_ns, state.fitness.next_ns()) < FAR_NS
     is_special = state.leaving or state.unfit or state.alone or state.wants_vote or bool(state.vote_until_ns)
     return state.started and state.clear and not (is_changing or is_moving or is_special)
 

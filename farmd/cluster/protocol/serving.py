@@ -7,7 +7,6 @@ Every function takes the node's state and the time, and appends commands. Rules 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import zip_longest
 
 from farmd.cluster.protocol.beating import send_now, send_regular
 from farmd.cluster.protocol.memory.peers import Peer
@@ -18,9 +17,9 @@ from farmd.cluster.protocol.replaying import replay, replay_elsewhere
 from farmd.cluster.protocol.values.commands import Announce, Send, WriteBitmaps, WriteLease, WriteRoutes, WriteTables
 from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
-from farmd.cluster.protocol.values.settings import HELD_GRACE_NS, NEVER_NS, Settings
+from farmd.cluster.protocol.values.settings import Settings
 from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
-from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release, settle
+from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.events import EventType
 from farmd.model.nodes import BootId, NodeId
@@ -64,6 +63,8 @@ def renew(state: State, now_ns: int) -> None:
 def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     """Rule 5: release what the view does not give us, then adopt it, then promise. Nothing is extended by this."""
     expire(state, now_ns)
+    if not state.is_draining:
+        state.draining_since_ns = now_ns
     view = proposal.view
     config = state.configs.get(view.config_id)
     bitmaps = bitmaps_under(state, config)
@@ -73,7 +74,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     kept = tuple(
         CLOSED if keep_nothing else release(group, share) for group, share in zip(bitmaps, shares, strict=True)
     )  # fmt: skip
-    write(state, now_ns, without_taken(state, view, config, kept))
+    write(state, without_taken(state, view, config, kept))
     use_config(state, now_ns, config)
     if state.alone:
         end_alone(state)
@@ -81,6 +82,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     state.adopted_ns = now_ns
     state.started = state.opened = state.clear = state.counted = False
     state.start = None
+    state.claims = {}
     state.contested = (0,) * len(shares)
     state.reserved = max(state.reserved, view.ballot)
     state.know(view.ballot)
@@ -249,7 +251,9 @@ def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
     if not state.settings.directed:
         return Start(state.view.ballot, tuple(contested))
     # Only members are holders. Frames may not reach an unfit node, so the holders behind it would get nothing.
-    held = {node: bitmaps for node, bitmaps in claims.items() if node in state.view.members}
+    # Those that have not promised come last, so that they crowd out no node that is known to hold a bucket.
+    order = sorted(state.view.members, key=lambda node: (node != state.me and node not in promises, node))
+    held = {node: claims[node] for node in order}
     layers = tuple(
         holders(each, {node: bitmaps[group] for node, bitmaps in held.items() if len(bitmaps) > group})
         for group, each in enumerate(owners)
@@ -286,7 +290,7 @@ def open_share(state: State, now_ns: int) -> None:
     shares = zip(state.bitmaps, shares_to_open(state), state.contested, strict=True)
     opened = tuple(acquire(*each, bereft=state.misses_somebody) for each in shares)
     before = tuple(bitmaps.own for bitmaps in state.bitmaps)
-    write(state, now_ns, opened)
+    write(state, opened)
     replay(state, now_ns, before)
     emit_failover(state, now_ns)
     if state.lost:
@@ -309,9 +313,7 @@ def expire(state: State, now_ns: int) -> None:
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
         served = any(bitmaps.claims for bitmaps in state.bitmaps)
         fenced, each = state.settings.fenced, enumerate(state.bitmaps)
-        write(
-            state, now_ns, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in each)
-        )
+        write(state, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in each))
         is_planned = is_dismissed(state, state.me)
         close_lease(state)
         state.lost |= served
@@ -320,9 +322,9 @@ def expire(state: State, now_ns: int) -> None:
             state.emit(EventType.LEASE_LOST, text, epoch=state.view.epoch)
 
 
-def close(state: State, now_ns: int) -> None:
+def close(state: State) -> None:
     """Serve nothing and hold nothing."""
-    write(state, now_ns, (CLOSED,) * len(state.bitmaps))
+    write(state, (CLOSED,) * len(state.bitmaps))
     close_lease(state)
 
 
@@ -342,54 +344,11 @@ def end_alone(state: State) -> None:
     state.emit(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
-def write(state: State, now_ns: int, bitmaps: tuple[Bitmaps, ...]) -> None:
+def write(state: State, bitmaps: tuple[Bitmaps, ...]) -> None:
     """Write `bitmaps` if they differ from what the kernel has."""
     if bitmaps == state.bitmaps:
         return
-    # Each move restarts the drain deadline, so connections of an earlier move may be kept a little longer.
-    if any(new.held | old.held != old.held for new, old in zip_longest(bitmaps, state.bitmaps, fillvalue=CLOSED)):
-        state.held_since_ns = now_ns
     state.bitmaps = bitmaps
     state.holding = any(group.held for group in bitmaps)
     state.fresh = any(group.fresh for group in bitmaps)
     state.out.append(WriteBitmaps(bitmaps))
-
-
-def drop_held(state: State, now_ns: int, group: int, buckets: int) -> None:
-    """No connection of `buckets` is left here."""
-    bitmaps = list(state.bitmaps)
-    bitmaps[group] = forget_held(bitmaps[group], buckets)
-    write(state, now_ns, tuple(bitmaps))
-
-
-def check_settled(state: State, now_ns: int) -> None:
-    """Settle `fresh` when no live peer holds moved connections any more, and let go of both at the drain deadline."""
-    deadline = state.settings.drain_deadline_ns
-    if state.holding and now_ns >= next_settling_ns(state):
-        write(state, now_ns, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
-    if not state.fresh:
-        return
-    over = state.started_ns is not None and now_ns - state.started_ns >= deadline
-    if over or not any(_may_hold(state, now_ns, node) for node in state.peers):
-        state.contested = (0,) * len(state.bitmaps)
-        write(state, now_ns, tuple(settle(bitmaps) for bitmaps in state.bitmaps))
-
-
-def _may_hold(state: State, now_ns: int, node: NodeId) -> bool:
-    """A live peer holds moved connections, or has not yet said whether it does under this view.
-
-    A member that only this node does not hear counts as alive. If no node hears it, the next view leaves it out.
-    """
-    peer = state.peers[node]
-    is_lost = now_ns - peer.heard_ns > state.promise_ns and node not in state.view.members
-    if peer.last is None or peer.left or is_lost:
-        return False
-    return peer.last.holding or peer.ballot != state.view.ballot
-
-
-def next_settling_ns(state: State) -> int:
-    """When `check_settled` has something to do whatever peers say; NEVER_NS if nothing."""
-    if not state.holding:
-        return NEVER_NS
-    deadline_ns = state.settings.drain_deadline_ns
-    return max(state.held_since_ns + deadline_ns, state.adopted_ns + min(deadline_ns, HELD_GRACE_NS))

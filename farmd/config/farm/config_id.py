@@ -42,7 +42,8 @@ AGREED = {
 }
 """Fields of `FarmConfig` that say who serves what: they come into force on all nodes at one moment. The others need
 not. These are a node's own table `[node]`, and what is shared but serves nobody: `[metrics]`, `[health]`, `[notify]`,
-and the scripts of modules. Each stands under its key in stored files, which never changes."""
+and the scripts of modules; and `balance`, by which a node changes only its own weight. Each stands under its key in
+stored files, which never changes."""
 _SINCE = {"third_vote": "", "shared_paths": (), "floating_vips": ()}
 """Fields that came after the first release, with their default. There they do not count, so that nodes of two releases
 give one file the same number, and a rolling upgrade serves."""

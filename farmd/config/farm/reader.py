@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from farmd.base.errors import ConfigError, Problem
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Member, Notify, ServerConfig, Timing
-from farmd.config.module.values import ModuleConfig
+from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath, shared_errors
 from farmd.config.toml_text import config_error, read_text, tables
 from farmd.model.nodes import NodeId, Role
@@ -54,13 +54,14 @@ def parse(
     `host_name` is the name of this node if `[node]` does not give one; None asks the kernel. Raises ConfigError.
     """
     from farmd.config.farm.schema import FarmFile
-    from farmd.config.farm.validation import validation_errors
+    from farmd.config.farm.validation import group_names, validation_errors
     from farmd.config.schema_errors import read_shape
 
     host_name = os.uname().nodename if host_name is None else host_name
     file = read_shape(FarmFile, text, path)
     if found := validation_errors(file, host_name):
         raise config_error(found, text, path)
+    balanced = frozenset(group_names(file) if file.farm.balance is Balance.LOAD else ())
     if modules:
         from farmd.config.module.folder import Merge, circles
         from farmd.config.module.pair import pair_problems, with_nodes
@@ -73,7 +74,7 @@ def parse(
         if problems := (*merge.problems(found), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
-    config = _config(file, path, host_name)
+    config = replace(_config(file, path, host_name), balanced_plain_groups=balanced)
     floating = tuple(vip for module in modules if module.floating for vip in module.vips)
     config = replace(config, modules=tuple(one.on_node(config.me.name) for one in modules), floating_vips=floating)
     return _with_shared(config, [table.value() for table in file.shared], text)

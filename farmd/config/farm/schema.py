@@ -31,7 +31,7 @@ from farmd.config.farm.values import (
     Profile,
 )
 from farmd.config.mirror.exclusions import MAX_PATTERNS
-from farmd.config.module.values import host_port
+from farmd.config.module.values import Balance, host_port
 from farmd.config.shared_paths import MAX_SHARED, SharedPath
 from farmd.config.store_url import check_place
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, Role
@@ -234,6 +234,7 @@ class FarmTable(Table):
     third_vote: Annotated[str, PlainValidator(_store)] = ""
     port: Port = MEMBERSHIP_PORT
     voters: Annotated[list[Name], Field(min_length=1)] | None = None
+    balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
     drop_without_rule: bool = True
     drain_deadline_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 3600.0
 

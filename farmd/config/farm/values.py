@@ -7,12 +7,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
-from farmd.config.module.values import ModuleConfig
+from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath
 from farmd.model.nodes import NodeId, Role
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
@@ -293,6 +293,8 @@ class ApplicationsConfig:
     """Their paths. Nodes must agree on these, or one that was away could serve without knowing that it lacks files."""
     floating_vips: tuple[Address, ...] = ()
     """VIPs that belong to one node with all protocols, and are at its own MAC address."""
+    balanced_plain_groups: frozenset[str] = frozenset()
+    """The groups of farm.toml itself, if it says `balance = "load"`. By name: those in force may have other indexes."""
 
     @property
     def service_rules(self) -> tuple[Rule, ...]:
@@ -335,6 +337,20 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
     def fenced(self) -> frozenset[int]:
         """The groups of modules with data: only the node that has the group may answer its clients."""
         return frozenset(self.replicas)
+
+    @property
+    def balanced(self) -> frozenset[int]:
+        """The groups in which this node's share follows load. Only the filter can measure that, and only for rules."""
+        names = self.balanced_plain_groups | {
+            one.name for one in self.modules if one.rules and one.balance is Balance.LOAD
+        }
+        return frozenset(rule.group for rule in self.rules if self.filters and self.groups[rule.group].name in names)
+
+    @property
+    def access_logs(self) -> Mapping[int, tuple[Path, ...]]:
+        """The access logs of each group in `balanced` that has any."""
+        logs = {one.name: one.access_logs for one in self.modules if one.rules and one.access_logs}
+        return {index: logs[name] for index in self.balanced if (name := self.groups[index].name) in logs}
 
     @property
     def has_database(self) -> bool:

@@ -3,12 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from farmd.config.edit import Append, edit, values_of
-from farmd.config.module.reader import parse_module
+from farmd.config.edit import Append, Set, edit, values_of
+from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.values import CheckKind, ModuleConfig, ModuleRule
 from farmd.findings.catalogue.operations import MODULE_EXISTS
 
@@ -29,6 +29,14 @@ def extended(text: str, plan: str, file: Path) -> str:
     if not old.shared:
         edits += [Append(("shared",), table) for table in planned.get("shared", ())]
     return edit(text, *edits, file=str(file))
+
+
+def with_access_logs(text: str, paths: Sequence[str]) -> str:
+    """Return the valid module.toml `text` with these access logs beside those that it names."""
+    value = values_of(text).get("access_log", [])
+    named = [value] if isinstance(value, str) else value
+    new = [path for path in dict.fromkeys(paths) if path not in named]
+    return edit(text, Set(("access_log",), [*named, *new]), file=MODULE_FILE) if new else text
 
 
 def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:

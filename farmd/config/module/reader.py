@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from farmd.base.errors import ConfigError
 from farmd.config.module.values import (
     CHECK_KEYS,
+    Balance,
     CheckKind,
     CheckPhase,
     ModuleAction,
@@ -54,6 +55,7 @@ _ONLY_FOR = {
     "at_most": ("process",),
     "arguments": ("process", "script"),
     "user": ("command",),
+    "sets_weight": ("script", "command"),
 }
 """Keys of a check that mean something for some kinds only."""
 
@@ -124,6 +126,8 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         ),
         shared=tuple(table.value() for table in file.shared),
         agents=agents,
+        balance=file.balance,
+        access_logs=file.access_log,
     )
 
 
@@ -211,6 +215,7 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
         arguments=table.arguments,
         user=table.user,
         weight=table.weight,
+        sets_weight=table.sets_weight,
         elects=table.elects,
         nodes=tuple(table.nodes),
     )
@@ -254,6 +259,7 @@ def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from shared_errors([table.value() for table in file.shared], None)
     yield from _pair_errors(file)
     yield from _light_errors(file)
+    yield from _balance_errors(file)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)
@@ -341,6 +347,13 @@ def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
             yield ValidationError(("hook", i), cause, 'With "on" it gets no arguments. Remove the others.')
 
 
+def _balance_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    for key, is_set in (("balance", file.balance is Balance.LOAD), ("access_log", bool(file.access_log))):
+        if is_set and file.mode is not ModuleMode.FARM:
+            step = "Remove it: one node has all clients."
+            yield ValidationError((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
+
+
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:
     names = [_agent(table).name for table in file.ocf]
     for i, table in enumerate(file.ocf):
@@ -389,6 +402,9 @@ def _check_errors(file: ModuleFile) -> Iterator[ValidationError]:
                 yield ValidationError(
                     ("check", i, name), f'"{name}" means nothing for {key}', f"It is for {' and '.join(kinds)}."
                 )
+        if table.sets_weight and (file.mode is not ModuleMode.FARM or not file.rule):
+            cause = '"sets_weight" is for a module whose clients all nodes share'
+            yield ValidationError(("check", i, "sets_weight"), cause, 'Remove it, or use mode "farm" with a [[rule]].')
         if table.certificate is not None and target.startswith("http:"):
             yield ValidationError(
                 ("check", i, "certificate"), "http:// has no certificate", "Write https://, or remove it."

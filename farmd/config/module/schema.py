@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated
 
 from pydantic import Field, PlainValidator
@@ -31,6 +32,7 @@ from farmd.config.module.values import (
     MAX_PRIORITY,
     MIRROR_PORT,
     AllFail,
+    Balance,
     BootPolicy,
     CheckPhase,
     HookState,
@@ -42,6 +44,7 @@ from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
 MAX_SERVICES = 32
+MAX_ACCESS_LOGS = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 TAKEOVERS = ("auto", "manual")
@@ -144,6 +147,20 @@ def _secret_file(value: object) -> str:
     return value
 
 
+def _access_logs(value: object) -> tuple[Path, ...]:
+    paths = value if isinstance(value, list) else [value]
+    verb = "has" if isinstance(value, list) else "is"
+    if len(paths) > MAX_ACCESS_LOGS:
+        raise refuse(f"has {len(paths)} files", f"Name the {MAX_ACCESS_LOGS} busiest at most.")
+    for path in paths:
+        if not isinstance(path, str) or not re.fullmatch(r"/.*[^/]", path.strip()) or not path.strip().isprintable():
+            hint = 'Write one such as "/var/log/nginx/access.log", or a list of them.'
+            raise refuse(f"{verb} {shown(path)}, not the absolute path of a file", hint)
+        if "*" in path:
+            raise refuse(f"{verb} {shown(path)}, a pattern", 'Name each file: ["/var/log/a.log", "/var/log/b.log"].')
+    return tuple(dict.fromkeys(Path(str(path).strip()) for path in paths))
+
+
 CommandLine = Annotated[str, PlainValidator(_command)]
 UserName = Annotated[str, PlainValidator(_user)]
 AddressText = Annotated[str, PlainValidator(_address_text)]
@@ -199,6 +216,7 @@ class CheckTable(Table):
     arguments: str | None = None
     user: UserName = ""
     weight: Annotated[int, Field(ge=-MAX_PRIORITY, le=MAX_PRIORITY)] = 0
+    sets_weight: bool = False
     elects: bool = False
     nodes: list[Name] = Field(default=[])
 
@@ -239,6 +257,8 @@ class ModuleFile(Table):
     boot_delay: Duration = 0.0
     when_all_fail: Annotated[AllFail, choice(AllFail, tuple(AllFail))] = AllFail.KEEP
     slow_start: Duration = 0.0
+    balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
+    access_log: Annotated[tuple[Path, ...], PlainValidator(_access_logs)] = ()
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     loop_interval: Duration = 86400.0
     script_timeout: Duration = 300.0

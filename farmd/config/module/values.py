@@ -48,9 +48,18 @@ class AllFail(StrEnum):
     """Who gets the clients when the application is sick on every node."""
 
     KEEP = "keep"
-    """Nodes keep their clients: a sick answer may be better than none."""
+    """The nodes on which it still listens share them: a sick answer may be better than none."""
     REFUSE = "refuse"
     """Nobody serves them: a balancer or a person in front sees at once that the service is down."""
+
+
+class Balance(StrEnum):
+    """What decides a node's share of a group's clients."""
+
+    LOAD = "load"
+    """Its weight is the ceiling: a node that is clearly slower than its peers, or fails its clients, gets less."""
+    FIXED = "fixed"
+    """Its weight, whatever its clients get."""
 
 
 class CheckKind(StrEnum):
@@ -164,6 +173,8 @@ class ModuleCheck:
     """command: who runs it, as `NAME` or `NAME:GROUP`; "": root."""
     weight: int = 0
     """Added to the node's priority: a positive one while the check passes, a negative one while it fails."""
+    sets_weight: bool = False
+    """custom, command: a percentage in its last line limits the node's weight."""
     elects: bool = False
     """It passes only on the application's own leader, so its failure makes a node a standby."""
     nodes: tuple[str, ...] = ()
@@ -340,6 +351,9 @@ class ModuleConfig:
     failback_delay_s: float = 0.0
     hooks: tuple[ModuleHook, ...] = ()
     agents: tuple[OcfAgent, ...] = ()
+    balance: Balance = Balance.FIXED
+    access_logs: tuple[Path, ...] = ()
+    """Where its application logs the status of each HTTP request."""
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

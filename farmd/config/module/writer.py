@@ -19,6 +19,7 @@ from farmd.config.module.values import (
     CHECK_KEYS,
     MIRROR_PORT,
     AllFail,
+    Balance,
     BootPolicy,
     CheckKind,
     CheckPhase,
@@ -41,6 +42,8 @@ FIRST = """\
 # `farmctl module check {name}/` names every error, `farmctl module add {name}/` puts it in force.
 
 services = ["{name}"]                     # systemd units: started in this order, stopped in reverse, watched
+balance = "load"                        # a slow or failing node gets fewer clients; "fixed": only weights count
+#access_log = "/var/log/{name}/access.log"
 
 # An address that all nodes share, and what clients want from it. Without them the module just runs everywhere.
 #[[vip]]
@@ -135,6 +138,8 @@ def _settings(module: ModuleConfig) -> Iterator[str]:
         "boot_delay": (_duration(module.boot_delay_s), _duration(0)),
         "when_all_fail": (module.when_all_fail.value, AllFail.KEEP.value),
         "slow_start": (_duration(module.slow_start_s), _duration(0)),
+        "balance": (module.balance.value, Balance.FIXED.value),
+        "access_log": (list(map(str, module.access_logs)), []),
         "max_loop": (guard.max_loop, usual.max_loop),
         "loop_interval": (_duration(guard.loop_interval_s), _duration(usual.loop_interval_s)),
         "script_timeout": (_duration(guard.script_s), _duration(usual.script_s)),
@@ -231,6 +236,7 @@ def _check(check: ModuleCheck, *, is_floating: bool) -> Iterator[str]:
         ("arguments", check.arguments, None),
         ("user", check.user, ""),
         ("weight", check.weight, 0),
+        ("sets_weight", check.sets_weight, False),
         ("elects", check.elects, False),
         ("nodes", check.nodes, ()),
     ):

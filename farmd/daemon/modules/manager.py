@@ -17,6 +17,7 @@ from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules import plan as moduleplan
 from farmd.daemon.modules.agents import OcfAgents
+from farmd.daemon.modules.all_nodes import AllNodes
 from farmd.daemon.modules.change_plan import plan_change
 from farmd.daemon.modules.light import WILLS, SingleInstance
 from farmd.daemon.modules.pair import PrimaryStandby
@@ -35,6 +36,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
+from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
 from farmd.findings.catalogue.module_commands import (
@@ -108,6 +110,7 @@ class ModuleManager(Controller):
         config: FarmConfig,
         engine: EngineSupervisor,
         eligibility: Eligibility,
+        weights: OwnWeights,
         daemon: DaemonContext,
         nodes: ClusterNodes,
         filter_: Filter | None,
@@ -130,6 +133,7 @@ class ModuleManager(Controller):
             config,
             engine,
             eligibility,
+            weights,
             self._pairs,
             self._emit_about,
             lambda name, can: self._supervisors[name].note_others(can=can),
@@ -149,7 +153,7 @@ class ModuleManager(Controller):
                     socket=config.api_socket,
                     node=config.me.name,
                 ),
-                partial(self._place, eligibility, filter_, keys),
+                partial(self._place, eligibility, weights, filter_, keys),
             )
             for module in config.modules
             if config.me.role is Role.NODE and module.is_on(config.me.name)
@@ -178,7 +182,12 @@ class ModuleManager(Controller):
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
     def _place(
-        self, eligibility: Eligibility, filter_: Filter | None, keys: Path, supervisor: ModuleSupervisor
+        self,
+        eligibility: Eligibility,
+        weights: OwnWeights,
+        filter_: Filter | None,
+        keys: Path,
+        supervisor: ModuleSupervisor,
     ) -> Placement:
         """Make a module's placement, and what runs beside that."""
         config = self._config
@@ -195,6 +204,8 @@ class ModuleManager(Controller):
             return self._pairs[name]
         if has_owner:
             return SingleInstance(config, supervisor, self._engine, eligibility, emit, self._agents.get(name))
+        if name not in self._early and any(group.name == name for group in config.groups):
+            return AllNodes(config, supervisor, self._engine, eligibility, weights)
         return Placement()
 
     @property
@@ -244,6 +255,8 @@ class ModuleManager(Controller):
                     tasks.create_task(self._begin(supervisor), name=f"module {name}")
                     if isinstance(supervisor.placement, SingleInstance):  # It must not wait for `begin`.
                         tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"owner of {name}")
+                    elif isinstance(supervisor.placement, AllNodes):
+                        tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"peers of {name}")
                 for name, agents in self._agents.items():
                     tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
                 for far in self._far:
@@ -317,8 +330,13 @@ class ModuleManager(Controller):
         await self._roles_known()
         modules = list(map(self._data, self._supervisors.values()))
         # Before `_completed`: a missing lease is not reported here.
+        unwell = {name for name, one in self._supervisors.items() if one.placement.serves_unwell}
         findings = [
-            one for each in modules for one in module_findings(each, is_in_force=each["name"] not in self._early)
+            one
+            for each in modules
+            for one in module_findings(
+                each, is_in_force=each["name"] not in self._early, serves_unwell=each["name"] in unwell
+            )
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
         findings += [one for agents in self._agents.values() for one in agents.findings]

@@ -183,9 +183,13 @@ def rule_book(config: FarmConfig, module: str) -> RuleBook:
 
 def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
     """The connections that have a socket here, or that NAT passes on. Raises KernelError."""
+    ports = [rule.ports for rule in config.rules if book.find(rule.vip, Protocol.TCP, rule.port) == rule]
+    if not ports:
+        return []
+    span = range(min(each.start for each in ports), max(each.stop for each in ports))  # Other ports may have very many.
     found = [
         ClientConnection(one.client, one.cport, one.vip, one.vport)
-        for one in sockets.connections(config.vips)
+        for one in sockets.connections(config.vips, span)
         if one.state is sockets.SocketState.ESTABLISHED or not (only_established or one.lingering)
     ]
     with suppress(FarmError):

@@ -17,15 +17,16 @@ from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed
+from farmd.compat.balance import maybe_too_old
 from farmd.config.edit import Set, edit
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.config.module.reader import MODULE_FILE
-from farmd.config.module.values import MIRROR_PORT
+from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
 from farmd.config.shared_paths import overlap
-from farmd.config.toml_text import tables
+from farmd.config.toml_text import inline, tables
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
     DirectoriesBody,
@@ -46,6 +47,7 @@ from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue
 from farmd.revisions.change_lock import has_majority
+from farmd.revisions.files import AUTHORITY
 
 _KNOCK_S = 1.0
 _MOST_PORTS = 100
@@ -76,6 +78,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     found = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
     data["lease_ms"] = config.timing.lease_ms
+    await _propose_balance(data, found, config, nodes)
     await _propose_shared(data, name, config, nodes)
     if wanted.image:
         await refuse_unfit_image(wanted.image, found.directories[0])
@@ -92,6 +95,30 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         data["text"] = edit(found.text, *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
     return data
+
+
+async def _propose_balance(
+    data: PlanData, found: catalogue.ModulePlan, config: FarmConfig, nodes: ClusterNodes
+) -> None:
+    """Let a new module that runs on all nodes follow load, if all members can read the keys for that."""
+    taken = {unit.removesuffix(".service") for module in config.modules for unit in module.services}
+    if (
+        tables(found.text).get("mode", ModuleMode.FARM) != ModuleMode.FARM
+        or found.unit.removesuffix(".service") in taken
+    ):
+        return
+    settings: dict[str, object] = {"balance": Balance.LOAD.value}
+    if found.access_logs:
+        settings["access_log"] = list(found.access_logs)
+    is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
+    if is_managed and (old := await maybe_too_old(nodes)):
+        lines = listed([f"`{key} = {inline(value)}`" for key, value in settings.items()])
+        data["notes"].append(
+            f"shares will not follow load, because farmd on {listed(old)} is older or does not answer. "
+            f"When all servers run this release, add {lines} with `farmctl module edit`"
+        )
+        return
+    data["text"] = edit(data["text"], *(Set((key,), value) for key, value in settings.items()), file=MODULE_FILE)
 
 
 async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: ClusterNodes) -> None:

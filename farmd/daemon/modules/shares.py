@@ -8,12 +8,9 @@ not touched, no connection is reset, and a node whose application comes and goes
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from math import inf
-from typing import NamedTuple
 
 from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
@@ -27,7 +24,7 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.daemon.runtime.state_file import StateFile
+from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
@@ -50,15 +47,6 @@ class _Intent:
     """When the module became healthy again (the event loop's clock). None if it is unhealthy, or has never failed."""
 
 
-class Lowered(NamedTuple):
-    """A weight of this node that farmd has set, and not a person."""
-
-    before: int
-    weight: int
-    full: int
-    """The weight to return to."""
-
-
 class ModuleShares(Controller):
     """Tracks whether each module of this node wants clients, and tells the engine."""
 
@@ -73,6 +61,7 @@ class ModuleShares(Controller):
         config: FarmConfig,
         engine: EngineSupervisor,
         eligibility: Eligibility,
+        weights: OwnWeights,
         pairs: Mapping[str, PrimaryStandby],
         emit: EmitAbout,
         note_others: Callable[[str, bool], None],
@@ -82,6 +71,7 @@ class ModuleShares(Controller):
         self._config, self._note_others = config, note_others
         self._engine = engine
         self._eligibility = eligibility
+        self._weights = weights
         self._pairs = pairs
         self.yielded: set[str] = set()
         """The modules whose clients this node leaves to a second primary."""
@@ -92,8 +82,6 @@ class ModuleShares(Controller):
         """Groups for which a `_take` task runs now."""
         self._intents: dict[str, _Intent] = {}
         self._begun: set[str] = set()
-        self._file = StateFile[dict[str, Lowered]](config.state_dir / "lowered.json", {}, _decode)
-        self._lowered = self._file.read()
         eligibility.subscribe(self.wake)  # The weight must come back with the health.
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
@@ -140,7 +128,8 @@ class ModuleShares(Controller):
             intent = replace(intent, serves=False)
         await self._eligibility.flush(report, group)
         if report.view is not None:
-            await self._weigh(group, intent, report, report.view.weights[group][me])
+            is_last = is_unavailable and bool(report.view.weight(group, me))
+            self._weights.limit(group, MODULE, self._limit(intent, is_last=is_last))
 
     async def _bring_pair(self, group: int, intent: _Intent, report: EngineReport) -> None:
         """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
@@ -192,42 +181,17 @@ class ModuleShares(Controller):
             self.yielded.discard(name)
         return name in self.yielded
 
-    async def _weigh(self, group: int, intent: _Intent, report: EngineReport, now: int) -> None:
-        """Lower this node's weight while its application warms up, or to 0 where nobody should have its clients.
-
-        Only what farmd has lowered is raised again: a weight that a person has set meanwhile stays.
-        """
-        module, lowered = intent.module, self._lowered.get(intent.module.name)
-        if lowered is not None and now not in (lowered.before, lowered.weight):
-            lowered = None
-        full = now if lowered is None else lowered.full
-        wanted = now
-        if intent.serves:
-            well_s = inf if intent.since_s is None else asyncio.get_running_loop().time() - intent.since_s
-            wanted = _warm_weight(full, well_s, module.slow_start_s) if well_s < module.slow_start_s else full
-        elif module.when_all_fail is AllFail.REFUSE and report.view is not None:
+    def _limit(self, intent: _Intent, *, is_last: bool) -> WeightLimit | None:
+        """Return the limit while the application warms up, or where nobody should have its clients."""
+        module = intent.module
+        if not intent.serves:
             # If all nodes are unavailable, clients stay where they are. Weight 0 sends them away even then.
-            me = self._config.me.id
-            is_last = report.view.weight(group, me) and report.unavailability(me, group) is Unavailability.NOT_WELL
-            wanted = 0 if is_last else now
-        if wanted != now:
-            self._keep(module.name, Lowered(now, wanted, full))
-            await self._engine.request(SetWeight(self._config.me.id, wanted, group))
-        elif lowered is None or now == full:
-            self._keep(module.name, None)
-
-    def _keep(self, name: str, lowered: Lowered | None) -> None:
-        """Remember a lowered weight, also on disk: the next farmd must tell it from a weight that a person set."""
-        if self._lowered.get(name) == lowered:
-            return
-        self._lowered = {one: what for one, what in self._lowered.items() if one != name}
-        if lowered is not None:
-            self._lowered[name] = lowered
-        self._file.try_write(self._lowered)
-
-
-def _decode(text: str) -> dict[str, Lowered]:
-    return {name: Lowered(*known) for name, known in json.loads(text).items()}
+            refuses = is_last and module.when_all_fail is AllFail.REFUSE
+            return WeightLimit(0, "the module is healthy on no node") if refuses else None
+        if intent.since_s is None or not module.slow_start_s:
+            return None
+        step = int(_STEPS * (asyncio.get_running_loop().time() - intent.since_s) / module.slow_start_s) + 1
+        return WeightLimit(100 * step // _STEPS, "the application warms up")
 
 
 async def own_group(
@@ -260,9 +224,3 @@ def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
     """The started view gives this node the clients of a mirror, and the engine does not let them in."""
     is_ours = report.view is not None and report.started and bool(report.view.share(group, config.me.id))
     return is_ours and group in config.replicas and not report.bitmaps[group].own
-
-
-def _warm_weight(configured: int, warm_s: float, slow_start_s: float) -> int:
-    """The weight of a node whose application has been healthy for `warm_s`. It rises in `_STEPS` equal steps."""
-    step = min(int(_STEPS * warm_s / slow_start_s) + 1, _STEPS)
-    return max(configured * step // _STEPS, min(configured, 1))

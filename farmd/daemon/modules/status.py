@@ -18,6 +18,7 @@ from farmd.findings.catalogue.modules import (
     MODULE_FAILED_WITH_REMEDY,
     MODULE_NOT_IN_FORCE,
     MODULE_NOT_SERVING,
+    MODULE_SERVES_UNWELL,
     MODULE_STARTING,
     MODULE_WAITS,
     MODULE_WAITS_TO_RETRY,
@@ -77,13 +78,13 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
     )
 
 
-def module_findings(module: ModuleData, *, is_in_force: bool = True) -> Iterator[Finding]:
+def module_findings(module: ModuleData, *, is_in_force: bool = True, serves_unwell: bool = False) -> Iterator[Finding]:
     """`is_in_force`: the farm uses the module's VIPs and rules as this node's files have them."""
     name = module["name"]
     if module.get("paused"):
         yield CHECKS_PAUSED(module=name)
     if found := _gravest(module, is_in_force=is_in_force):
-        yield found
+        yield MODULE_SERVES_UNWELL(**found.values) if serves_unwell and found.kind is MODULE_NOT_SERVING else found
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from operator import and_
+from time import thread_time
 from typing import Any
 
 from farmd.base.clock import boot_ns
@@ -17,6 +19,7 @@ from farmd.base.waiting import to_next
 from farmd.cluster.engine.calls import ForgetHeld, SetConnections
 from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.report import EngineReport
+from farmd.cluster.engine.socket_counter import PortCounter, SocketCount, SocketCounter
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -27,15 +30,18 @@ from farmd.host.net.sockets import Connection
 from farmd.model.bitmaps import Bitmaps
 from farmd.model.events import EventType
 from farmd.model.nodes import CONNECTIONS_CUT
-from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, ClientConnection, Protocol, Rule, RuleBook
+from farmd.model.rules import ALL_PORTS, ClientConnection, Protocol, Rule, RuleBook
 from farmd.model.view import Ballot
 
-Hash = Callable[[bytes, Affinity, Address, int], int]
-"""The type of `bucket_of`, which hashes a client into a bucket. It exists in `farmd.model` and in C."""
 _CERTAIN_NS = 1_000_000_000
 """Sockets listed within this time after the loss are taken for old: a node seldom gets new clients sooner."""
-_HOLDING_EVERY_S = 0.25
-"""Seconds between counts while buckets are held: a drain should end as soon as its last connection does."""
+_QUICK_S = 0.25
+"""Seconds between counts in a drain, which should end as soon as its last connection does, and between looks at NAT."""
+_AFTER_MOVE_S = 1.0
+"""Seconds between counts just after another move, when most held buckets become empty."""
+_REST = 100
+"""The pause after a count is at least so many times its processor time, however often buckets move."""
+_DRAIN_REST = 20
 _RECOUNTS = 2
 """A bucket is given up only if so many further counts find it empty, too. One count may skip a living socket."""
 _SESSION_NS = 30_000_000_000
@@ -54,59 +60,36 @@ class Census:
     """By group: held buckets without any connection left, as a bitmap."""
     is_complete: bool = True
     """False: there may be UDP sessions that have not been heard since their buckets moved."""
-    held_sockets: Sequence[Connection] = field(default=(), compare=False)
-    """The TCP sockets among `held`."""
-    cut_sockets: Sequence[Connection] = field(default=(), compare=False)
+    unclaimed: int = 0
     """Sockets whose packets this node no longer accepts: it was lost for a while, or the drain deadline has passed."""
 
 
 def take_census(
-    sockets: Iterable[Connection],
+    found: SocketCount,
     rules: Sequence[Rule],
     bitmaps: Sequence[Bitmaps],
-    key: bytes,
-    bucket_of: Hash,
     sessions: Iterable[tuple[int, int]] = (),
     *,
     heard_all: bool = True,
 ) -> Census:
-    """Place every socket in its bucket and compare that with the bitmaps.
+    """Add the connections without a socket to the TCP sockets, and find the held buckets that have neither.
 
-    `sockets` are TCP only. `sessions` has the group and the bucket of each recent UDP session, and of each connection
-    that NAT passes on. `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
+    `sessions` has the group and the bucket of each recent UDP session, and of each connection that NAT passes on.
+    `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
     Without `heard_all`, no bucket is forgettable in a group whose rules allow UDP sessions.
-
-    A socket in TIME-WAIT keeps no bucket: its client can only repeat its FIN, and a reset then does no harm. Holding
-    the bucket would do harm. It would stay `fresh` at its owner, which then leaves unknown segments unanswered. Clients
-    of a dead node would wait instead of getting a reset.
     """
-    book = RuleBook(rules)
-    needed = [0] * len(bitmaps)
+    needed = list(found.used)
     claims = [bitmap.claims for bitmap in bitmaps]
-    established, held_sockets, cut_sockets = 0, [], []
-    for socket in sockets:
-        rule = None if socket.lingering else book.find(socket.vip, Protocol.TCP, socket.vport)
-        if rule is None:
-            continue
-        if rule.index == NO_RULE and socket.client == socket.vip:
-            continue  # A program on this server calls the VIP. Its packets do not pass the filter.
-        bit = 1 << bucket_of(key, rule.affinity, socket.client, socket.cport)
-        if not claims[rule.group] & bit:
-            cut_sockets.append(socket)
-            continue
-        needed[rule.group] |= bit
-        established += 1
-        if bitmaps[rule.group].held & bit:
-            held_sockets.append(socket)
-    held = len(held_sockets)
-    for group, bucket in sessions:
+    established = found.own + found.held
+    held = found.held
+    for (group, bucket), count in Counter(sessions).items():
         if group < len(bitmaps) and claims[group] >> bucket & 1:
             needed[group] |= 1 << bucket
-            established += 1
-            held += bitmaps[group].held >> bucket & 1
+            established += count
+            held += count * (bitmaps[group].held >> bucket & 1)
     silent = set() if heard_all else {rule.group for rule in rules if rule.has_sessions and bitmaps[rule.group].held}
     forgettable = tuple(0 if group in silent else bitmap.held & ~needed[group] for group, bitmap in enumerate(bitmaps))
-    return Census(established, held, forgettable, not silent, held_sockets, cut_sockets)
+    return Census(established, held, forgettable, not silent, found.unclaimed)
 
 
 def choose_sessions(
@@ -129,17 +112,16 @@ def choose_sessions(
     return [one for one in noted if needs_notes(*one)] + [one for one in tracked if not needs_notes(*one)]
 
 
-def count_behind_balancer(sockets: Iterable[Connection], rules: Sequence[Rule], bitmaps: Sequence[Bitmaps]) -> Census:
-    """The census where an outside balancer places connections. Buckets mean nothing there, so all are forgettable.
+def counter_behind_balancer(config: FarmConfig) -> PortCounter:
+    """Counts where an outside balancer places the connections, so that buckets mean nothing.
 
     A connection counts by its port alone, because the balancer may have rewritten the VIP to an address of the node.
     But a rule for all ports counts only its VIP's: the node's own connections have some port, too.
     """
-    tcp = [rule for rule in rules if rule.protocol is Protocol.TCP]
-    ports = {port for rule in tcp if rule.ports != ALL_PORTS for port in rule.ports}
-    vips = {rule.vip for rule in tcp if rule.ports == ALL_PORTS}
-    established = sum((socket.vport in ports or socket.vip in vips) and not socket.lingering for socket in sockets)
-    return Census(established, 0, tuple(bitmap.held for bitmap in bitmaps))
+    tcp = [rule for rule in config.rules if rule.protocol is Protocol.TCP]
+    ports = {rule.ports for rule in tcp} - {ALL_PORTS}
+    whole = {rule.vip: {ALL_PORTS} for rule in tcp if rule.ports == ALL_PORTS}
+    return PortCounter(dict.fromkeys((*config.vips, *config.me.addresses), ports) | whole)
 
 
 class OldConnections:
@@ -155,9 +137,6 @@ class OldConnections:
         self._lost: tuple[int, int] | None = None
         """The view in which the lease was lost, and the time. None: no loss is left to deal with."""
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
-        self._held_in: Ballot | None = None
-        self._held: set[bytes] = set()
-        """The cookies of the sockets that were in held buckets in the view `_held_in`."""
 
     def begin(self, epoch: int) -> None:
         """This node has lost its lease, in view `epoch`."""
@@ -187,20 +166,28 @@ class OldConnections:
         elif serves:
             self._lost = None
 
-    def end_overdue(self, report: EngineReport, census: Census) -> int:
-        """End the connections that the drain deadline has cut, so that no idle client hangs. Returns how many.
+    def is_drain_over(self, report: EngineReport) -> bool:
+        """Whether this node is drained and holds nothing any more."""
+        is_drained = report.view is not None and self._config.me.id in report.view.drained
+        return is_drained and report.started and report.has_lease and not _holds(report)
 
-        An earlier census of this view found them held, and now they are not accepted any more. Raises KernelError.
+    def end_overdue(self, found: list[Connection], report: EngineReport, hash_key: bytes) -> int:
+        """End the connections that a drain has left over, so that no idle client hangs. Returns how many.
+
+        `report` must be newer than `found`, or the new clients after an undrain would be reset. Raises KernelError.
         """
-        ballot = report.view.ballot if report.view and report.started and report.has_lease else None
-        if ballot is None or ballot != self._held_in:
-            self._held_in, self._held = ballot, set()
-        ended = 0
-        if cut := [one for one in census.cut_sockets if one.cookie in self._held]:
-            ended = self._end(cut, [])
-            self._held.difference_update(one.cookie for one in cut)
-        self._held.update(one.cookie for one in census.held_sockets)
-        return ended
+        if report.view is None or not self.is_drain_over(report):
+            return 0
+        book = RuleBook(self._config.placing_rules())
+        shares = report.view.shares(self._config.me.id)  # A drained node serves what no other can.
+
+        def is_cut(one: Connection) -> bool:
+            rule = book.find(one.vip, Protocol.TCP, one.vport)
+            if rule is None or one.lingering:
+                return False
+            return not shares[rule.group] >> bucket_of(hash_key, rule.affinity, one.client, one.cport) & 1
+
+        return self._end(list(filter(is_cut, found)), [])
 
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""
@@ -232,7 +219,6 @@ class SocketCensus(Controller):
 
     name = "census"
     every_s: float = 5.0
-    """For each count, the kernel walks its whole table of TCP sockets, which takes milliseconds."""
     wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_LOST)
     tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
 
@@ -244,9 +230,19 @@ class SocketCensus(Controller):
         self._engine = engine
         self._nat = NatWatch(config, hash_key)
         self._old = OldConnections(config)
+        self._sockets = SocketCounter(self._rules, hash_key)
+        self._behind_balancer = counter_behind_balancer(config) if config.delivery is Delivery.EXTERNAL else None
+        self._report: EngineReport | None = None
+        self._report_due_s = 0.0
         self._has_moved = False
-        self._nat_polls: list[Ballot] = []
-        """The view, once for each step that is left to look only at NAT."""
+        self._released_ns = 0
+        """When this node last gave buckets away."""
+        self._counted_s = 0.0
+        self._cost_s = 0.0
+        """The processor time of the last count, with its recounts."""
+        self._has_connections = False
+        self._swept_in: Ballot | None = None
+        """The view in which a drain has left nothing to end."""
         self._counting = asyncio.Lock()
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -259,20 +255,57 @@ class SocketCensus(Controller):
         super().on_event(kind, data)
 
     async def step(self) -> StepResult:
-        """Count. While buckets are fresh, look between counts for a first client that NAT passes on: it waits."""
-        if self._nat_polls and not self._has_moved:
-            with suppress(*self.tolerates):
-                async with self._counting:
-                    await asyncio.to_thread(self._nat.poll, self._nat_polls.pop(), boot_ns())
-            return StepResult(again_s=to_next(_HOLDING_EVERY_S) if self._nat_polls else 0)
-        self._has_moved, self._nat_polls, is_holding = False, [], False
-        report = await self._engine.report()
+        """Count if that is due. While buckets are in transition, look at NAT between counts: its clients wait."""
+        clock = asyncio.get_running_loop().time
+        if self._has_moved or clock() >= self._report_due_s:
+            has_moved = self._has_moved
+            self._has_moved = False
+            self._report_due_s = 0.0
+            pause_s = await self._follow(await self._engine.report())
+            # This node may open its share only a moment after the view's start.
+            self._report_due_s = clock() + (_QUICK_S if has_moved else to_next(pause_s))
+        if self._report is None or (ballot := self._transition(self._report)) is None:
+            return StepResult(again_s=max(0.0, self._report_due_s - clock()))
         with suppress(*self.tolerates):
-            is_holding = await self._count(report)
-        may_wait = _is_fresh(report) and self._config.delivery is not Delivery.EXTERNAL
-        if may_wait and not is_holding and report.view is not None and self._engine.goes_by_our_config(report):
-            self._nat_polls = [report.view.ballot] * round(self.every_s / _HOLDING_EVERY_S)
-        return StepResult(again_s=to_next(_HOLDING_EVERY_S) if is_holding or self._nat_polls else None)
+            async with self._counting:
+                await asyncio.to_thread(self._nat.poll, ballot, boot_ns())
+        return StepResult(again_s=max(0.0, min(to_next(_QUICK_S), self._report_due_s - clock())))
+
+    async def _follow(self, report: EngineReport) -> float:
+        """Act on a new report, and count unless the last count was too dear. Returns the seconds between reports."""
+        clock = asyncio.get_running_loop().time
+        self._note_release(report)
+        is_drained = report.view is not None and self._config.me.id in report.view.drained
+        rest_s = self._counted_s + self._cost_s * (_DRAIN_REST if is_drained else _REST) - clock()
+        with suppress(*self.tolerates):
+            await asyncio.to_thread(self._old.poll, report)
+            if rest_s <= 0 and self._engine.goes_by_our_config(report):
+                self._counted_s = clock()
+                self._cost_s = 0.0
+                await self._count(report)
+        if is_drained and (_holds(report) or self._has_connections or rest_s > 0):
+            return _QUICK_S
+        return _AFTER_MOVE_S if rest_s > 0 or (_holds(report) and not self._has_heard_all(report)) else self.every_s
+
+    def _note_release(self, report: EngineReport) -> None:
+        """Views that take nothing from this node must not prolong the wait for UDP sessions."""
+        before = self._report
+        self._report = report
+        if before is None or before.view is None or report.view is None:
+            self._released_ns = report.view_since_ns if report.started else report.at_ns
+            return
+        has_grown = any(new.held & ~old.held for new, old in zip(report.bitmaps, before.bitmaps, strict=False))
+        if has_grown or report.view.epoch > before.view.epoch + 1:  # A skipped view may have given them back.
+            self._released_ns = report.at_ns
+
+    def _has_heard_all(self, report: EngineReport) -> bool:
+        return report.at_ns - self._released_ns > _SESSION_NS
+
+    def _transition(self, report: EngineReport) -> Ballot | None:
+        """The view, if the filter has buckets in transition and goes by our rules."""
+        if report.view is None or self._behind_balancer is not None or not self._engine.goes_by_our_config(report):
+            return None
+        return report.view.ballot if any(bitmap.held | bitmap.fresh for bitmap in report.bitmaps) else None
 
     async def take(self, report: EngineReport) -> Census:
         """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
@@ -291,12 +324,12 @@ class SocketCensus(Controller):
                 if watch.finds:  # The filter now notes new connections itself, but some began during the first poll.
                     await asyncio.to_thread(watch.under(config, hash_key).poll, None, boot_ns())
 
-    async def _count(self, report: EngineReport) -> bool:
-        await asyncio.to_thread(self._old.poll, report)
-        if not self._engine.goes_by_our_config(report):
-            return False
+    async def _count(self, report: EngineReport) -> None:
         census = await self.take(report)
-        await self._end_overdue(report, census)  # First: `farmctl drain` looks for the event when the count is 0.
+        self._has_connections = census.established > 0
+        if census.unclaimed and self._old.is_drain_over(report):
+            with suppress(FarmError, OSError):  # The next census tries again.
+                await self._end_overdue(report)  # First: `farmctl drain` looks for the event when the count is 0.
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
@@ -307,32 +340,42 @@ class SocketCensus(Controller):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
             await self._engine.call(ForgetHeld(list(empty), ballot))
-        is_new = report.at_ns - report.view_since_ns < _SESSION_NS
-        # While buckets are fresh, look often: new clients may wait until `NatWatch` has told the filter of them.
-        return any(bitmap.held for bitmap in report.bitmaps) or (_is_fresh(report) and (is_new or self._nat.finds))
 
-    async def _end_overdue(self, report: EngineReport, census: Census) -> None:
-        with suppress(FarmError, OSError):  # The next census tries again.
-            if count := await asyncio.to_thread(self._old.end_overdue, report, census):
-                name, deadline_s = self._config.me.name, self._config.drain_deadline_s
-                why = f"their clients had moved to other nodes, and drain_deadline_s = {deadline_s:g} is over"
-                self._emit(CONNECTIONS_CUT, f"{name} has cut {counted(count, 'connection')}: {why}", {"count": count})
+    async def _end_overdue(self, report: EngineReport) -> None:
+        if report.view is None or report.view.ballot == self._swept_in:
+            return
+        found = await asyncio.to_thread(sockets.connections, self._config.vips)
+        later = await self._engine.report()
+        if not self._engine.goes_by_our_config(later):
+            return
+        if count := await asyncio.to_thread(self._old.end_overdue, found, later, self._hash_key):
+            why = f"they were left at the end of its drain (drain_deadline_s = {self._config.drain_deadline_s:g})"
+            text = f"{self._config.me.name} has cut {counted(count, 'connection')}: {why}"
+            self._emit(CONNECTIONS_CUT, text, {"count": count})
+        elif self._old.is_drain_over(later):
+            self._swept_in = report.view.ballot
 
     def _take(self, report: EngineReport) -> Census:
-        config = self._config
-        if config.delivery is Delivery.EXTERNAL:
-            places = (*config.vips, *config.me.addresses)
-            return count_behind_balancer(sockets.connections(places), config.rules, report.bitmaps)
-        found = sockets.connections(config.vips)
-        if report.view is not None and any(bitmap.held | bitmap.fresh for bitmap in report.bitmaps):
-            self._nat.poll(report.view.ballot, report.at_ns)
-            noted = sessions_since(config.pin_dir, report.at_ns - _SESSION_NS)
-            heard = choose_sessions(noted, self._nat.found, self._rules, report.bitmaps)
-        else:
+        if self._behind_balancer is not None:
+            with self._costing():
+                return Census(self._behind_balancer.count(), 0, tuple(bitmap.held for bitmap in report.bitmaps))
+        if (ballot := self._transition(report)) is None:
             heard = self._nat.count()
-        heard_all = report.at_ns - report.view_since_ns > _SESSION_NS
-        return take_census(found, self._rules, report.bitmaps, self._hash_key, bucket_of, heard, heard_all=heard_all)
+        else:
+            self._nat.poll(ballot, report.at_ns)  # It keeps a pace of its own.
+            with self._costing():
+                noted = sessions_since(self._config.pin_dir, report.at_ns - _SESSION_NS)
+                heard = choose_sessions(noted, self._nat.found, self._rules, report.bitmaps)
+        with self._costing():
+            found = self._sockets.count(report.bitmaps)
+            return take_census(found, self._rules, report.bitmaps, heard, heard_all=self._has_heard_all(report))
+
+    @contextmanager
+    def _costing(self) -> Iterator[None]:
+        began_s = thread_time()
+        yield
+        self._cost_s += thread_time() - began_s
 
 
-def _is_fresh(report: EngineReport) -> bool:
-    return any(bitmap.fresh for bitmap in report.bitmaps)
+def _holds(report: EngineReport) -> bool:
+    return any(bitmap.held for bitmap in report.bitmaps)

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
@@ -54,12 +54,25 @@ class HealthChange(NamedTuple):
     is_planned: bool = False
 
 
-def decide(conditions: Collection[Condition], said: Unavailability) -> HealthChange | None:
+def is_last_resort(conditions: Mapping[str, Condition], tolerated: Collection[str], *, is_barred: bool) -> bool:
+    """Return whether the group is unavailable here, but only for conditions that are `tolerated`.
+
+    `is_barred`: so far the node is not even a last resort. An unknown condition leaves that as it is.
+    """
+    against = [name for name, one in conditions.items() if one.state is ConditionState.UNMET]
+    is_unsure = is_barred and any(one.state is ConditionState.UNKNOWN for one in conditions.values())
+    return bool(against) and all(name in tolerated for name in against) and not is_unsure
+
+
+def decide(
+    conditions: Collection[Condition], said: Unavailability, *, is_regraded: bool = False
+) -> HealthChange | None:
     """Return what to tell an engine that has `said` this of the group; None if nothing.
 
     Any unmet condition makes the group unavailable. Otherwise an unknown one leaves it as it is. UNATTENDED hides the
-    engine's flag, so then the engine is told in either case.
+    engine's flag, so then the engine is told in either case. `is_regraded`: `is_last_resort` has changed.
     """
     if against := [one for one in conditions if one.state is ConditionState.UNMET]:
-        return None if said is Unavailability.NOT_WELL else HealthChange(False, any(one.is_planned for one in against))
+        is_known = said is Unavailability.NOT_WELL and not is_regraded
+        return None if is_known else HealthChange(False, any(one.is_planned for one in against))
     return HealthChange(True) if said >= Unavailability.NOT_WELL and all(one == MET for one in conditions) else None

@@ -21,6 +21,7 @@ from farmd.findings.catalogue.traffic import (
     NODE_RECOVERING,
     PEER_CANNOT_SERVE,
     PEER_LACKS_PORT,
+    PEER_SERVES_UNWELL,
 )
 from farmd.findings.finding import Finding
 from farmd.model.nodes import NodeId
@@ -55,6 +56,9 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
             if serves and said is Unavailability.NO_LISTENER:
                 kind = PEER_LACKS_PORT
             outcome = _outcome(config, report, group.index)
+            if group.index in report.last_resort and now.serves(config.me.id, group.index):
+                kind = PEER_SERVES_UNWELL if serves else kind
+                outcome["is_refused"] = group.index in missing
             yield kind(peer=member.name, why=MEANINGS[said.word], is_unwell=said is Unavailability.NOT_WELL, **outcome)
 
 

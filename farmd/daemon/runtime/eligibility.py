@@ -7,12 +7,13 @@ from collections.abc import Callable
 
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.eligibility import MET, Condition, decide
+from farmd.daemon.policy.eligibility import MET, Condition, decide, is_last_resort
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.answers import ConditionData
 from farmd.model.events import EventType
 from farmd.model.nodes import Role
+from farmd.model.unavailability import Unavailability
 
 
 class Eligibility(Controller):
@@ -27,6 +28,7 @@ class Eligibility(Controller):
         self._config = config
         self._engine = engine
         self._conditions: dict[int, dict[str, Condition]] = {group.index: {} for group in config.groups}
+        self._tolerated: dict[int, set[str]] = {group.index: set() for group in config.groups}
         self._subscribers: list[Callable[[], None]] = []
 
     def report(self, group: int, name: str, condition: Condition) -> None:
@@ -37,6 +39,16 @@ class Eligibility(Controller):
             for on_met in self._subscribers if self.are_met(group) else ():
                 on_met()
             self.wake()
+
+    def tolerate(self, group: int, name: str, is_tolerated: bool) -> None:
+        """Say whether this node stays a last resort for the group while the condition `name` is unmet."""
+        if is_tolerated != (name in self._tolerated[group]):
+            self._tolerated[group] ^= {name}
+            self.wake()
+
+    def is_last_resort(self, group: int, *, is_barred: bool = True) -> bool:
+        """Return whether this node serves the group only if no node is healthy."""
+        return is_last_resort(self._conditions[group], self._tolerated[group], is_barred=is_barred)
 
     def subscribe(self, on_met: Callable[[], None]) -> None:
         """Call `on_met` whenever a group's last open condition becomes met."""
@@ -55,8 +67,13 @@ class Eligibility(Controller):
         me = self._config.me
         if me.role is Role.NODE and self._engine.goes_by_our_config(report):
             for group in groups:
-                if change := decide(self._conditions[group].values(), report.unavailability(me.id, group)):
-                    await self._engine.set_health(group, is_healthy=change.is_eligible, is_commanded=change.is_planned)
+                said = report.unavailability(me.id, group)
+                was_resort = group in report.last_resort
+                is_resort = self.is_last_resort(group, is_barred=said >= Unavailability.NOT_WELL and not was_resort)
+                if change := decide(self._conditions[group].values(), said, is_regraded=is_resort != was_resort):
+                    await self._engine.set_health(
+                        group, is_healthy=change.is_eligible, is_commanded=change.is_planned, is_last_resort=is_resort
+                    )
 
     async def step(self) -> StepResult:
         """Tell the engine about all groups, as soon as it numbers them as we do."""

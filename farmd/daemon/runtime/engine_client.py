@@ -64,9 +64,11 @@ class EngineClient(ABC):
             return None
         raise COMMAND_OVERTAKEN.error(command=arguments_of(request)["kind"])
 
-    async def set_health(self, group: int, *, is_healthy: bool, is_commanded: bool = False) -> None:
+    async def set_health(
+        self, group: int, *, is_healthy: bool, is_commanded: bool = False, is_last_resort: bool = False
+    ) -> None:
         """Say whether the group's module can serve on this node. `is_commanded`: a person has changed that."""
-        await self.call(SetHealth(group, is_unavailable=not is_healthy, is_commanded=is_commanded))
+        await self.call(SetHealth(group, not is_healthy, is_commanded, is_last_resort))
 
     async def take_pauses(self) -> SeenPauses:
         """Return the longest pauses since the last call."""

@@ -338,7 +338,7 @@ NODES_LEAVE = warning(
 )
 DRAIN_DEADLINE_SHORTER = warning(
     "change-shortens-drain",
-    "Warning: every node resets the connections of moved clients {deadline_s:g} s after its last move. That move may "
+    "Warning: a drained node resets its connections {deadline_s:g} s after its drain began. That time may "
     "be past already, so connections may be reset within seconds",
     "`farmctl status` shows how many connections of moved clients each node still serves",
 )

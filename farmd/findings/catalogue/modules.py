@@ -43,6 +43,11 @@ MODULE_NOT_SERVING = warning(
     runbook="module-restarts",
     action="look",
 )
+MODULE_SERVES_UNWELL = MODULE_NOT_SERVING.variant(
+    text="module {module} is healthy nowhere, so it keeps its clients on this node: {cause}",
+    remedy="Look at what all nodes need, such as a database. farmd restarts one node at a time, but not the last that "
+    "answers: `farmctl module restart {module}` does",
+)
 PRIMARY_NOT_SERVING = MODULE_NOT_SERVING.variant(severity=Severity.ERROR)
 MODULE_STARTING = MODULE_NOT_SERVING.variant(
     remedy="Wait while it starts: `journalctl -fu {unit}` shows what it does, and a restart would start that over"

@@ -39,6 +39,9 @@ PEER_CANNOT_SERVE = error(
     runbook="module-restarts",
     caused_by=(NODE_FAILED,),
 )
+PEER_SERVES_UNWELL = PEER_CANNOT_SERVE.variant(
+    text="a check of module {group} fails on {peer}, too", remedy="See `farmctl status` on {peer}"
+)
 PEER_LACKS_PORT = PEER_CANNOT_SERVE.variant(text="a port of group {group} has no listener on {peer}" + _WHO_SERVES)
 
 FARMD_STOPPED = error(

@@ -7,6 +7,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 HEADER = struct.Struct("=IHHII")
 """`struct nlmsghdr`: length, type, flags, sequence number, port."""
@@ -21,11 +22,18 @@ _KIND = 0x3FFF
 """Masks an attribute's type: without the flags for nested attributes and for network order."""
 
 
+@contextmanager
+def requested(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[socket.socket]:
+    """A blocking socket on which the kernel answers this request. Raises OSError."""
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol) as link:
+        link.setblocking(True)
+        link.send(HEADER.pack(HEADER.size + len(question), kind, flags, 1, 0) + question)
+        yield link
+
+
 def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[tuple[bytes, int, int]]:
     """(buffer, begin, end) of the body of every message with which the kernel answers. Raises OSError."""
-    request = HEADER.pack(HEADER.size + len(question), kind, flags, 1, 0) + question
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol) as link:
-        link.send(request)
+    with requested(protocol, kind, question, flags) as link:
         while True:
             data = link.recv(_RECEIVE_BYTES)
             start = 0

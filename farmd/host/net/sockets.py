@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The TCP sockets that live behind the VIPs, by the kernel's sock_diag.
 
-The dump is decoded here rather than by pyroute2, which takes far longer for the attributes that nobody reads; a node
-that drains asks twice a second, and it may have tens of thousands of sockets.
+A list costs microseconds for each socket. What only counts them, again and again, reads `open_dump` in C.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import os
 import socket
 import struct
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
@@ -19,7 +19,7 @@ from ipaddress import IPv4Address, IPv6Address
 from farmd.base.errors import FarmError, reason
 from farmd.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
 from farmd.host.net import dumps
-from farmd.model.rules import Address
+from farmd.model.rules import ALL_PORTS, Address
 
 _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
@@ -73,6 +73,7 @@ _STATES = {
     12: SocketState.SYN_RECEIVED,  # the kernel's own number for a half-open connection without a full socket
 }
 _ALL_STATES = sum(1 << number for number in _STATES)
+_OPEN_STATES = sum(1 << number for number, state in _STATES.items() if state is not SocketState.TIME_WAIT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +94,8 @@ class Connection:
         return self.state is SocketState.TIME_WAIT
 
 
-def connections(vips: Collection[Address]) -> list[Connection]:
-    """Every TCP socket of this network namespace that has a peer and whose local address is one of `vips`.
+def connections(vips: Collection[Address], ports: range = ALL_PORTS) -> list[Connection]:
+    """Every TCP socket of this network namespace that has a peer and whose own end is in `vips` and `ports`.
 
     Half-open and TIME_WAIT sockets are in, listening ones are not. A dump is not a snapshot: a connection that opens or
     closes meanwhile may or may not be in. Rarely, one that stays open is skipped because another has closed.
@@ -108,7 +109,7 @@ def connections(vips: Collection[Address]) -> list[Connection]:
     unpack, states = _ANSWER.unpack_from, _STATES
     clients: dict[bytes, Address] = {}
     found: list[Connection] = []
-    for data, start, _ in _dump(_BOTH_FAMILIES, _OLD_QUERY.pack(_ALL_STATES)):
+    for data, start, _ in _dump(_BOTH_FAMILIES, _OLD_QUERY.pack(_ALL_STATES) + _only(ports)):
         vport, cport, local, remote, cookie = unpack(data, start)
         vip = wanted[data[start]].get(local)
         if vip is None:
@@ -154,8 +155,24 @@ def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tupl
     `states` has a bit for each of the kernel's TCP states. The kernel leaves out other local ports than `ports`. Raises
     KernelError.
     """
-    which = _PORTS.pack(20, 1, _AT_LEAST, 8, 20, ports[0], _AT_MOST, 8, 12, ports[-1])
-    return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + which)
+    return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + _only(ports))
+
+
+@contextmanager
+def open_dump() -> Iterator[int]:
+    """A descriptor on which the kernel lists all TCP sockets with a peer, except in TIME_WAIT.
+
+    Raises KernelError, also for an OSError in the block.
+    """
+    try:
+        with dumps.requested(_NETLINK_SOCK_DIAG, _BOTH_FAMILIES, _OLD_QUERY.pack(_OPEN_STATES)) as link:
+            yield link.fileno()
+    except OSError as error:
+        raise _refused(error) from error
+
+
+def _only(ports: range) -> bytes:
+    return _PORTS.pack(20, 1, _AT_LEAST, 8, 20, ports[0], _AT_MOST, 8, 12, ports[-1])
 
 
 def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:

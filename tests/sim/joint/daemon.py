@@ -51,7 +51,9 @@ class SimDaemon:
         eligibility = Eligibility(config, engine)
         eligibility.report(config.groups[-1].index, MODULE, unknown("farmd has just started"))
         pairs = {}
-        self.shares = shares = ModuleShares(config, engine, eligibility, pairs, lambda *_, **__: None, lambda *_: None)
+        self.shares = shares = ModuleShares(
+            config, engine, eligibility, None, pairs, lambda *_, **__: None, lambda *_: None
+        )
         calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
         self.keeper = ModuleSupervisor(
             module,
@@ -111,6 +113,7 @@ class SimEngine(EngineClient):
         return EngineReport(
             *(now_ns, 0, BootId(host.boots), "", status.phase, status.exclusive, view, status.started),
             *(status.started_ns or now_ns, deadline_ns, host.bitmaps, tuple(peers), (), {}),
+            last_resort=node.last_resort,
         )
 
     async def _answer(self, what: str, arguments: dict[str, Any]) -> Message:
@@ -119,6 +122,7 @@ class SimEngine(EngineClient):
             world.request(host.id, request_of(arguments))
         elif what == "hinder":
             count, is_commanded = arguments["there"], arguments["ordered"]
+            node.set_last_resort(arguments["group"], arguments.get("is_last_resort", False))
             world.mark_unavailable(
                 host.id, arguments["group"], count, Unavailability.NOT_WELL, is_commanded=is_commanded
             )

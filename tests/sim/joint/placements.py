@@ -11,16 +11,19 @@ from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from farmd.checks.probe import CheckNotRun
+from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
 from farmd.cluster.protocol.values.commands import Happened
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.module.reader import parse_module
-from farmd.daemon.modules import light, manager, shared_paths
+from farmd.config.module.values import CheckKind
+from farmd.daemon.modules import all_nodes, light, manager, shared_paths
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.daemon.runtime.weights import OwnWeights
+from farmd.modules import checking
 from tests.sim.joint.daemon import NAME, SimEngine
 from tests.sim.joint.process import call, running
 from tests.sim.joint.server import JointWorld, Server, SimService, here
@@ -30,7 +33,7 @@ from tests.sim.storm import Stuck
 from tests.sim.world import MS, SECOND, Farm, Violation, World
 
 _FOLDER = Path("/nonexistent")
-_MODULE = """services = ["db"]
+_MODULE = """
 [[shared]]
 path = "/srv/site"
 [[vip]]
@@ -41,11 +44,11 @@ port = 80
 
 
 @cache
-def _config(mode, me):
+def _config(mode, extra, me):
     text = '[farm]\nname = "sim"\n'
     for number in range(3):
         text += f'[[member]]\nname = "node{number}"\nnumber = {number}\naddresses = ["192.0.2.{number + 1}"]\n'
-    module = parse_module(f'mode = "{mode}"\n{_MODULE}', _FOLDER / NAME / "module.toml")
+    module = parse_module(f'mode = "{mode}"\nservices = ["db"]\n{extra}{_MODULE}', _FOLDER / NAME / "module.toml")
     config = reader.parse(text, _FOLDER / "farm.toml", host_name=f"node{me}", modules=[module])
     return replace(config, state_dir=_FOLDER, engine_socket=_FOLDER / "engine.sock")
 
@@ -57,10 +60,23 @@ def _boot_ns():
 class _Application(SimService):
     is_frozen = False
     is_checkable = True
+    warm_up_s = 0
+    starts = 0
+    is_sick = False
+    hangs = False
+    prints = "fine"
+    listens_from_ns = 0
+
+    @property
+    def listens(self):
+        return self.runs and self._server.world.now_ns >= self.listens_from_ns
 
     async def _start(self):
         if not (self.runs or self.is_broken):
             self.files_ns = self._server.world.now_ns
+            self.listens_from_ns = self.files_ns + self.warm_up_s * SECOND
+            self.starts += 1
+            self.hangs = False
         await asyncio.sleep(self._server.world.random.uniform(0.02, 0.4))
 
     async def poll(self):
@@ -73,6 +89,15 @@ class _Application(SimService):
             self.end()
         else:
             self.is_frozen = value
+
+
+class _HealthPage(ModuleProbe):
+    async def poll(self):
+        application = here().service
+        await asyncio.sleep(1000 if application.hangs else 0.01)
+        if application.is_sick or not application.listens:
+            raise CheckFailed("the database is away")
+        return application.prints
 
 
 class _SyncAgent:
@@ -112,9 +137,12 @@ class _Daemon:
         events = SimpleNamespace(note=lambda *_: None, last_id=0)
         context = SimpleNamespace(emit=partial(server.tell, "farmd"), events=events, controllers=[], launcher=None)
         self.eligibility = Eligibility(server.config, engine)
-        self.modules = manager.ModuleManager(server.config, engine, self.eligibility, context, None, None, _FOLDER)
+        weights = OwnWeights(server.config, engine, self.eligibility)
+        self.modules = manager.ModuleManager(
+            server.config, engine, self.eligibility, weights, context, None, None, _FOLDER
+        )
         self.paths = shared_paths.SharedPaths(server.config, KeyRing.new(), engine, self.eligibility, context)
-        self._controllers = self.eligibility, self.modules, self.paths
+        self._controllers = self.eligibility, weights, self.modules, self.paths
         for controller in self._controllers:
             process.start(controller.run())
 
@@ -152,8 +180,8 @@ class PlacementWorld(World):
     settings = JointWorld.settings
     pair = ()
 
-    def __init__(self, seed, mode):
-        self.config = partial(_config, mode)
+    def __init__(self, seed, mode, extra):
+        self.config = partial(_config, mode, extra)
         super().__init__(seed, Farm(3, groups=2))
         self.log = []
         self.version = 1
@@ -219,10 +247,12 @@ async def _empty(*_):
 
 
 @contextmanager
-def serving(seed, mode):
+def serving(seed, mode, extra=""):
     """A cluster that serves its module. A failure shows the servers' events."""
-    world = PlacementWorld(seed, mode)
+    world = PlacementWorld(seed, mode, extra)
     patches = [
+        (all_nodes, "is_listening", lambda *_: asyncio.sleep(0.001, here().service.listens)),
+        (checking, "build", lambda check, _: here().service if check.kind is CheckKind.SERVICE else _HealthPage()),
         (light, "boot_ns", _boot_ns),
         (light.SingleInstance, "_leave_will", lambda *_: None),
         (JobFreezer, "_write", lambda _, name, value: here().service.write_cgroup(name, value)),

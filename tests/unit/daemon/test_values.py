@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the daemon computes: reports, status, the census of sockets, and answers to `explain`."""
+"""What the daemon computes: reports, status, and answers to `explain`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,6 @@ from farmd.console.views.overview import remedy_link
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.modules.plan import undecided
 from farmd.daemon.modules.status import DecisionLog, decisions
-from farmd.daemon.network.connections import take_census
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
 from farmd.daemon.policy.status import LocalFacts, farm_status
@@ -31,9 +30,7 @@ from farmd.daemon.runtime.events import EventLog
 from farmd.filter.control import Probe
 from farmd.filter.reasons import Reason, Verdict
 from farmd.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
-from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.answers import CheckData, EventData
-from farmd.model.bitmaps import Bitmaps
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.question import PacketKind, Question
@@ -48,10 +45,6 @@ from tests.unit.metrics.test_families import module
 
 NOW_NS = 10**12 - 4 * 10**8
 CLIENT = ip_address("203.0.113.7")
-
-
-def connection(vport: int, client: Address, cport: int, state: SocketState = SocketState.ESTABLISHED) -> Connection:
-    return Connection(farms.VIP4, vport, client, cport, state)
 
 
 def test_a_report_survives_its_json_form() -> None:
@@ -387,36 +380,6 @@ def test_a_drained_node_weighs_nothing_but_keeps_its_weight() -> None:
     assert (group["weight"], group["effective_weight"], group["buckets"]) == (100, 0, 0)
 
 
-def test_the_census_counts_what_a_drain_waits_for() -> None:
-    config = farms.config()
-    moved, kept, lost = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
-    moved_bit, kept_bit = (1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, client, 0) for client in (moved, kept))
-    empty_bit = 1 << (moved_bit.bit_length() % 4096)
-    bitmaps = (Bitmaps(own=kept_bit, held=moved_bit | empty_bit), Bitmaps())
-    sockets = [
-        connection(80, moved, 40000),
-        connection(80, kept, 40001),
-        connection(80, lost, 40002),  # Another node had its bucket for a while, and has reset it.
-        connection(22, kept, 1),
-    ]
-
-    census = take_census(sockets, config.rules, bitmaps, farms.KEY, bucket_of)
-
-    assert (census.established, census.held) == (2, 1)
-    assert census.forgettable == (empty_bit, 0)
-
-
-def test_a_lingering_socket_is_no_connection_and_keeps_no_bucket() -> None:
-    bit = 1 << bucket_of(farms.KEY, Affinity.CLIENT_IP, CLIENT, 0)
-    bitmaps = (Bitmaps(held=bit), Bitmaps())
-
-    census = take_census(
-        [connection(80, CLIENT, 40000, SocketState.TIME_WAIT)], farms.config().rules, bitmaps, farms.KEY, bucket_of
-    )
-
-    assert (census.established, census.held, census.forgettable) == (0, 0, (bit, 0))
-
-
 @pytest.mark.parametrize("vip", [farms.VIP4, farms.VIP6])
 @pytest.mark.parametrize("protocol", list(Protocol))
 def test_scapy_reads_the_probe_frame_as_we_mean_it(vip: Address, protocol: Protocol) -> None:
@@ -589,16 +552,6 @@ def test_a_ping_of_a_floating_vip_goes_to_its_owner() -> None:
 def test_an_ipv4_id_has_16_bits() -> None:
     with raises_variant(PACKET_ID_OUT_OF_RANGE, identification=1 << 16):
         explained(Question(CLIENT, 1, farms.VIP4, 53, Protocol.UDP, identification=1 << 16))
-
-
-def test_the_census_finds_the_rule_of_a_range() -> None:
-    bucket = bucket_of(farms.KEY, Affinity.CLIENT_NETWORK, CLIENT, 0)
-    bitmaps = (Bitmaps(), Bitmaps(held=1 << bucket | 1 << (bucket + 1) % 4096))
-
-    census = take_census([connection(8042, CLIENT, 40000)], RANGES, bitmaps, farms.KEY, bucket_of)
-
-    assert (census.established, census.held) == (1, 1)
-    assert census.forgettable == (0, 1 << (bucket + 1) % 4096)
 
 
 def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None:

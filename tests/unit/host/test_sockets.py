@@ -91,6 +91,8 @@ def test_only_the_vips_asked_for_are_listed(host: Namespace) -> None:
         assert host.run(connections, [VIP6]) == []
         assert host.run(connections, [OTHER]) == []
         assert host.run(connections, []) == []
+        assert host.run(connections, [VIP4], range(service.port)) == []
+        assert len(host.run(connections, [VIP4], range(service.port, service.port + 1))) == 1
 
 
 def test_time_wait_is_told_apart(host: Namespace) -> None:

@@ -322,9 +322,10 @@ def test_a_refused_add_shows_no_plan(
 
     monkeypatch.setattr(module_add, "is_managed", lambda _: True)
     session = Session(Path())
+    new = module_add.NewModule(Path("postgresql"), wanted=wanted)
 
     with pytest.raises(Refused, match=why):
-        session.follow(module_add._add_ready(session, tmp_path, Path("postgresql"), "db", wanted, MagicMock(yes=True)))
+        session.follow(module_add._add_ready(session, tmp_path, new, "db", MagicMock(yes=True)))
     assert tuple(capsys.readouterr()) == ("", "")
 
 

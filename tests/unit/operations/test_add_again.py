@@ -45,13 +45,13 @@ def folder(tmp_path, monkeypatch):
     return folder
 
 
-def add(folder, agree=None):
+def add(folder, agree=None, plan=PLAN, **options):
     """Add nginx, and return the lines that are shown."""
     cluster = MagicMock()
     client = cluster.patient().client()
     client.modules().data = {"modules": [{"name": "nginx", "mode": "farm", "vips": ["192.0.2.77"]}]}
-    client.plan_module().data = {"text": PLAN, "notes": []}
-    new = module_add.NewModule(Path("nginx"), wanted=ReadyOptions("192.0.2.77"))
+    client.plan_module().data = {"text": plan, "notes": []}
+    new = module_add.NewModule(Path("nginx"), wanted=ReadyOptions("192.0.2.77"), **options)
     steps = module_add.add_module(cluster, folder.parents[1] / "farm.toml", new, MagicMock(yes=not agree, agree=agree))
     return [line for step in steps for line in step.text.splitlines()]
 
@@ -62,6 +62,14 @@ def test_settings_and_scripts_stay_and_the_new_port_is_shown(folder):
     assert (folder / "module.toml").read_text() == OURS + HTTPS
     assert (folder / "bin/start_both").stat().st_mode & 0o777 == 0o755
     assert [line[1:] for line in shown[2:] if line.startswith(("+", "-"))] == HTTPS.splitlines()
+
+
+def test_the_balance_stays_and_only_a_named_access_log_is_added(folder):
+    (folder / "module.toml").write_text(f'access_log = "/ours"\n{OURS}')
+    shown = add(folder, plan=f'balance = "load"\naccess_log = "/usual"\n{PLAN}', access_logs=("/named", "/ours"))
+
+    assert (folder / "module.toml").read_text() == f'access_log = ["/ours", "/named"]\n{OURS}{HTTPS}'
+    assert 'only with balance = "load"' in shown[-1]
 
 
 def test_with_nothing_to_add_the_version_for_undo_stays(folder):

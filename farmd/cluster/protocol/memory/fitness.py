@@ -17,6 +17,8 @@ from farmd.model.unavailability import Unavailability
 
 RULE_PENALTY = 2
 """The penalty of each rule without a listener. A node that is recovering adds 1."""
+LAST_RESORT_PENALTY = 200
+"""The penalty of a node whose application fails a check but still listens. It is a multiple of `RULE_PENALTY`."""
 FULL_PENALTY = 255
 """The penalty of a node that can serve nothing of the group."""
 
@@ -27,6 +29,8 @@ class Fitness:
     def __init__(self, timing: Timing) -> None:
         self.there: dict[tuple[int, Unavailability], int] = {}
         """How many rules of a group are unavailable, and why."""
+        self.last_resort: frozenset[int] = frozenset()
+        """The groups in which NOT_WELL costs only `LAST_RESORT_PENALTY`."""
         self._until_ns: dict[int, int] = {}
         self._hold_down = HoldDown(timing)
         self.said = b""
@@ -50,12 +54,17 @@ class Fitness:
             self._until_ns[group] = now_ns + self._hold_down.needed_ns(now_ns, group)
         self.note(now_ns)
 
+    def set_last_resort(self, group: int, is_last_resort: bool) -> None:
+        """Say what NOT_WELL costs in `group` from the next `change` on."""
+        self.last_resort = self.last_resort | {group} if is_last_resort else self.last_resort - {group}
+
     def renumber(self, now_ns: int, before: Settings, config: Settings) -> None:
         """`config` replaces `before`: each group keeps its unavailability and hold-down, matched by name."""
         places = {name: group for group, name in enumerate(config.groups)}
         numbers = {group: places[name] for group, name in enumerate(before.groups) if name in places}
         self.there = {(numbers[group], why): count for (group, why), count in self.there.items() if group in numbers}
         self._until_ns = {numbers[group]: until_ns for group, until_ns in self._until_ns.items() if group in numbers}
+        self.last_resort = frozenset(numbers[group] for group in self.last_resort if group in numbers)
         self._hold_down = self._hold_down.renumbered(config.timing, numbers)
         self.note(now_ns)
 
@@ -71,6 +80,8 @@ class Fitness:
             if count:
                 worst[group] = max(cause, worst.get(group, Unavailability.NONE))
                 more = RULE_PENALTY * count if cause is Unavailability.NO_LISTENER else FULL_PENALTY
+                if cause is Unavailability.NOT_WELL and group in self.last_resort:
+                    more = LAST_RESORT_PENALTY
                 penalties[group] = min(penalties.get(group, 0) + more, FULL_PENALTY)
         before = self.said, self.penalties
         groups = range(max(worst, default=-1) + 1)

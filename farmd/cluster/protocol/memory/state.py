@@ -129,7 +129,12 @@ class State:
     """It may have connections of buckets that moved away."""
     fresh: bool = False
     """Another live node may have connections of buckets that are ours now."""
-    held_since_ns: int = NEVER_NS
+    draining_since_ns: int = NEVER_NS
+    """While `is_draining`: since when."""
+    claimed_ns: int = NEVER_NS
+    """When this node last repeated its PROMISE (`settling`)."""
+    claims: dict[NodeId, tuple[int, ...]] = field(default_factory=dict)
+    """What each peer's last PROMISE under the adopted view has claimed."""
     unanswered: tuple[int, ...] = field(init=False)
     """Buckets whose SYNs this node answers at `replay_ns`, if they are unanswered then."""
     replay_ns: int = FAR_NS
@@ -206,6 +211,11 @@ class State:
     def serves(self) -> bool:
         """It is a member of the adopted view."""
         return self.me in self.view.members
+
+    @property
+    def is_draining(self) -> bool:
+        """It is drained, and may still have connections of buckets that it gave away."""
+        return self.holding and self.me in self.view.drained
 
     @property
     def is_node(self) -> bool:

@@ -206,7 +206,27 @@ class Macs:
     macs: tuple[bytes, ...]
 
 
-ClusterMessage = Heartbeat | Repeat | PreVote | PreVoteReply | Fetch | Propose | Promise | Start | Goodbye | Ask | Macs
+@dataclass(frozen=True, slots=True)
+class TrafficReports:
+    """What the sender's farmd tells the others of its clients (`farmd.balancing.reports`). Engines only pass it on."""
+
+    packed: bytes
+
+
+ClusterMessage = (
+    Heartbeat
+    | Repeat
+    | PreVote
+    | PreVoteReply
+    | Fetch
+    | Propose
+    | Promise
+    | Start
+    | Goodbye
+    | Ask
+    | Macs
+    | TrafficReports
+)
 
 
 def heartbeat_in(message: ClusterMessage) -> Heartbeat | None:
@@ -425,6 +445,8 @@ def encode(message: ClusterMessage) -> bytes:
             return b"\x09" + _ask(message)
         case Macs(macs):
             return b"\x0b" + b"".join(macs)
+        case TrafficReports(packed):
+            return b"\x0d" + NUMBER.pack(len(packed)) + packed
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
@@ -439,6 +461,7 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     9: _read_ask,
     10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),
     11: _read_macs,
+    13: lambda reader: TrafficReports(reader.block(reader.number())),
 }
 
 

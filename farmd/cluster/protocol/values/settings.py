@@ -17,10 +17,6 @@ NEVER_NS = -FAR_NS
 """Earlier than anything: the time of what has not happened yet."""
 RESTART_MARGIN_NS = 50_000_000
 
-HELD_GRACE_NS = 10_000_000_000
-"""After a new view, held buckets stay this long, unless the whole drain deadline is shorter. farmd resets only the
-connections that it has counted in that view, and a new configuration first restarts farmd."""
-
 
 @dataclass(frozen=True, slots=True)
 class Overrides:

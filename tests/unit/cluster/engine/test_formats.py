@@ -26,6 +26,7 @@ from farmd.cluster.protocol.values.messages import (
     Promise,
     Propose,
     Start,
+    TrafficReports,
     decode,
     encode,
 )
@@ -68,6 +69,7 @@ MESSAGES: tuple[ClusterMessage, ...] = (
     Goodbye(BootId(11)),
     Ask(RequestId(TWO, BootId(12), 4), Drain(ONE)),
     Macs((b"\2\0\0\0\0\1",)),
+    TrafficReports(b"ab"),
 )
 WRITTEN = (
     "01000000000000000b00000003010d0000002800000002010000000701000000000000000b020000000900000008010100000000000000"
@@ -86,6 +88,7 @@ WRITTEN = (
     "08000000000000000b",
     "0902000000000000000c00000004000100ff00000000",
     "0b020000000001",
+    "0d00000000000000026162",
 )
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Unavailability.NOT_WELL,))
 REPORT = EngineReport(

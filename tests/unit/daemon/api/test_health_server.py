@@ -21,11 +21,9 @@ from farmd.config.farm.values import Delivery, FarmConfig, Listen
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
 from farmd.daemon.api import health_server
 from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inherited
-from farmd.daemon.network.connections import count_behind_balancer
 from farmd.daemon.policy.health import Health, ModuleHere, classify, rules_at
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.host.net.listeners import Listener, is_served, listeners
-from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.rules import Protocol
@@ -190,22 +188,6 @@ def test_paths() -> None:
     assert rules_at("/health/rule/[fd77::100]:80/tcp", FARM) == (web6,)
     for path in ("/", "/healthy", "/health/", "/health/rule/", "/health/rule/none", "/health/module/web", ""):
         assert rules_at(path, FARM) is None
-
-
-def test_connections_behind_a_balancer_are_counted_by_port() -> None:
-    def connection(local: str, port: int, state: SocketState = SocketState.ESTABLISHED) -> Connection:
-        return Connection(ip_address(local), port, ip_address("10.77.0.199"), 4000, state)
-
-    found = [
-        connection("10.77.0.11", 80),
-        connection("10.77.0.100", 8080),
-        connection("10.77.0.11", 22),
-        connection("10.77.0.11", 80, SocketState.TIME_WAIT),
-    ]
-    census = count_behind_balancer(found, FARM.rules, [Bitmaps(held=6), Bitmaps()])
-    assert (census.established, census.held, census.forgettable) == (2, 0, (6, 0))
-    any_port = replace(FARM.rules[0], vip=ip_address("10.77.0.100"), protocol=Protocol.TCP, port=0, last_port=65535)
-    assert count_behind_balancer(found, [any_port], [Bitmaps()]).established == 1
 
 
 def test_the_status_says_where_the_health_urls_are() -> None:

@@ -287,7 +287,7 @@ async def test_a_standby_knows_its_primarys_clients_and_tells_them_to_connect_ag
     rule = farms.config().rules[2]
     waits = Connection(vip, rule.ports[0], ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)
     elsewhere = replace(waits, vport=9999)
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: [waits, elsewhere])
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: [waits, elsewhere])
     told: list[tuple[object, ...]] = []
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
     module = module_with(FakeAgent(), MagicMock(), AsyncMock())
@@ -306,7 +306,7 @@ async def test_a_node_that_serves_again_after_its_fence_wakes_the_clients_that_i
 ) -> None:
     config, told = replace(farms.config(), state_dir=tmp_path), list[int]()
     open_here: list[Connection] = []
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: open_here)
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(one.client_port))
     nodes = AsyncMock()
 
@@ -343,7 +343,7 @@ def test_clients_from_before_a_reboot_of_all_servers_are_told_to_connect_again(
     config, told = replace(farms.config(), state_dir=tmp_path), list[tuple[object, ...]]()
     port = config.rules[2].ports[0]
     open_here = [Connection(farms.VIP4, port, ip_address("10.77.0.201"), 50000, SocketState.ESTABLISHED)]
-    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda _: open_here)
+    monkeypatch.setattr("farmd.daemon.modules.pair_clients.sockets.connections", lambda *_: open_here)
     monkeypatch.setattr("farmd.host.frames.waking.wake", lambda one: told.append(astuple(one)))
 
     async def life(*, takes_over: bool) -> None:
@@ -573,7 +573,7 @@ async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_prim
     mirrors.status.return_value = IN_SYNC
     keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
-    host = ModuleManager(farms.config(), engine, MagicMock(), MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), engine, MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
     listed, _ = await asyncio.gather(host.modules(), module._step())
@@ -583,7 +583,7 @@ async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_prim
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
     nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
     asyncio.run(module_with(FakeAgent(), keeper, AsyncMock(), nodes)._ask_for_handover())
-    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), daemon, AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), daemon, AsyncMock(), None, Path())
     host._supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
     asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
@@ -629,7 +629,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
-    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
     host._supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
     with raises_variant(MODULE_IS_STOPPED, module="db", me="node1"):
         asyncio.run(host.command("db", "prim", ""))

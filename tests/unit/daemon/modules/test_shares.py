@@ -20,6 +20,7 @@ from farmd.daemon.policy.eligibility import MET, unknown
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
+from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.unit import farms
@@ -48,8 +49,9 @@ class Weights(EngineClient):
     def farmd(self) -> ModuleShares:
         """One that has just started."""
         self.eligibility = Eligibility(farms.config(self.folder), self)
+        self.weights = OwnWeights(farms.config(self.folder), self, self.eligibility)
         self.shares = ModuleShares(
-            farms.config(self.folder), self, self.eligibility, {}, lambda *_, **__: None, self.note
+            farms.config(self.folder), self, self.eligibility, self.weights, {}, lambda *_, **__: None, self.note
         )
         return self.shares
 
@@ -77,6 +79,7 @@ class Weights(EngineClient):
         """This node's weight after two looks."""
         for _ in range(2):
             await self.shares._bring(GROUP, self.shares._intents["heavy"], self.said)
+            await self.weights.poll()
         assert self.said.view is not None
         return self.said.view.weights[GROUP][ME]
 
@@ -105,6 +108,26 @@ async def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -
     assert await engine.poll() < 40
     await asyncio.sleep(2 * SLOW.slow_start_s)
     assert await engine.poll() == 40
+
+
+@in_hurried_loop
+async def test_the_lowest_limit_counts_below_a_weight_that_a_person_sets_meanwhile(tmp_path):
+    engine = Weights(tmp_path)
+    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.weights.limit(GROUP, "check", WeightLimit(50, "it says so"))
+    engine.weights.limit(GROUP, "traffic", WeightLimit(2, "it is slow"))
+    assert await engine.poll() == 2
+    engine.set(20)
+    assert await engine.poll() == 20, "the command must see its weight"
+    await asyncio.sleep(1)
+    assert await engine.poll() == 1
+    assert (await engine.weights.show()).data == [
+        {"group": "heavy", "weight": 1, "ceiling": 20, "reason": "it is slow"}
+    ]
+    engine.weights.limit(GROUP, "traffic", None)
+    assert await engine.poll() == 10
+    engine.weights.limit(GROUP, "check", None)
+    assert await engine.poll() == 20
 
 
 async def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
@@ -137,7 +160,7 @@ async def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Pat
     def tell(name: str, kind: str, text: str, **_: object) -> None:
         told.append(text)
 
-    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {}, tell, lambda *_: None)
+    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), Mock(), {}, tell, lambda *_: None)
     shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
     assert told == []
     shares.want(SLOW, True, "", is_commanded=False)
@@ -178,7 +201,7 @@ async def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_
     pair = Mock(
         readiness=Mock(is_replaced=AsyncMock(side_effect=[register])), has_rival=AsyncMock(return_value=has_rival)
     )
-    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), {"heavy": pair}, Mock(), Mock())
+    shares = ModuleShares(farms.config(tmp_path), engine, Mock(), Mock(), {"heavy": pair}, Mock(), Mock())
     shares.want(DATABASE, True, "", is_commanded=False)
     await shares._bring(GROUP, shares._intents["heavy"], report)
     await shares._tasks.wait()
@@ -190,7 +213,7 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
     """Else the story of its restart would say for ever that it is not."""
     told: list[object] = []
     shares = ModuleShares(
-        farms.config(tmp_path), AsyncMock(), Mock(), {}, lambda *said, **_: told.append(said), lambda *_: None
+        farms.config(tmp_path), AsyncMock(), Mock(), Mock(), {}, lambda *said, **_: told.append(said), lambda *_: None
     )
     for serves in (True, False, True):  # At first farmd finds it running.
         shares.want(replace(DATABASE, name="guest"), serves, "", is_commanded=False)
@@ -199,7 +222,7 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
 
 def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp_path: Path) -> None:
     shares, view = (
-        ModuleShares(farms.config(tmp_path), AsyncMock(), Mock(), {}, lambda *_, **__: None, lambda *_: None),
+        ModuleShares(farms.config(tmp_path), AsyncMock(), Mock(), Mock(), {}, lambda *_, **__: None, lambda *_: None),
         farms.view(),
     )
 

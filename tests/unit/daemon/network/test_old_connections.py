@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from farmd.daemon.network.connections import OldConnections, take_census
+from farmd.daemon.network.connections import OldConnections
 from farmd.host.net.sockets import Connection, SocketState
 from farmd.model.bitmaps import Bitmaps
 from farmd.model.rules import ClientConnection
@@ -66,16 +66,21 @@ def test_those_that_no_rule_names_end_if_the_filter_accepts_them(monkeypatch: py
     assert ended == ([] if drops else [socket, tracked])
 
 
-@pytest.mark.parametrize(("own", "has_lease", "ends"), [(0, True, True), (1, True, False), (0, False, False)])
-def test_a_held_connection_ends_only_if_its_bucket_is_given_up_under_a_lease(
-    monkeypatch: pytest.MonkeyPatch, own: int, has_lease: bool, ends: bool
+@pytest.mark.parametrize("change", ["none", "undrained", "holds", "no lease", "serves anyway"])
+def test_what_a_drain_has_left_ends_though_this_farmd_never_saw_it_held(
+    monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
-    """After `farmctl undrain` a held bucket is opened again, also within one view."""
-    monkeypatch.setattr(OldConnections, "_end", end := Mock())
-    config, report = farms.config(), farms.report(farms.view())
-    old, rule = OldConnections(config), config.rules[0]
-    found = [Connection(rule.vip, rule.port, ip_address("203.0.113.7"), 40000, SocketState.ESTABLISHED)]
-    for bitmaps in (Bitmaps(held=1), Bitmaps(own=own)):
-        old.end_overdue(report, take_census(found, [rule], [bitmaps], b"", lambda *_: 0))
-        report = report if has_lease else replace(report, deadline_ns=0)
-    assert end.called == ends
+    ended = []
+    monkeypatch.setattr(OldConnections, "_end", lambda _, found, __: ended.extend(found))
+    me = frozenset(farms.NODES[:1])
+    drained = farms.report(farms.view(drained=me))
+    reports = {
+        "none": drained,
+        "undrained": farms.report(farms.view()),
+        "holds": replace(drained, bitmaps=(Bitmaps(held=1), Bitmaps())),
+        "no lease": replace(drained, deadline_ns=0),
+        "serves anyway": farms.report(farms.view(me, me)),
+    }
+    found = [Connection(farms.VIP4, 80, ip_address("203.0.113.7"), 40000, SocketState.ESTABLISHED)]
+    OldConnections(farms.config()).end_overdue(found, reports[change], farms.KEY)
+    assert ended == (found if change == "none" else [])

@@ -1,0 +1,224 @@
+# SPDX-License-Identifier: Apache-2.0
+"""farmd beside HAProxy on the same three nodes: what clients get when one node is bad, and what a request costs.
+
+    python -m bench.balancers [CASE...]
+
+slow, frozen, errors    One node's application has the fault, from the second of 20 seconds on. Each request is a new
+                        connection. HAProxy is in mode http, with `leastconn`, a health check and `observe layer7`.
+tls-slow, ...           The same with TLS and keep-alive. HAProxy ends TLS, and speaks plain HTTP to the nodes.
+cost                    wrk against nginx. All hosts share the cores, so the rate shows a request's whole cost.
+meter                   The same in many short pairs of runs, with farmd's measuring on and off.
+
+All cases take seven minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import statistics
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from itertools import cycle
+from pathlib import Path
+from typing import Any
+
+from bench.report import percentile, publish
+from farmd.filter.meter import TrafficMeter
+from farmd.lab import load, netns
+from farmd.lab.crowd import PLAIN, TLS_KEEP_ALIVE, Crowd, VisitPattern
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.lab.plan import POOL_PORT, POOL_TLS_PORT, PORT_BY_CONNECTION, VIP, LabPlan
+from farmd.lab.pool import CERTIFICATE, PoolFault
+from farmd.lab.pool_site import PoolSite, group_of
+from farmd.model.rules import Address
+
+RATE = 300
+REQUESTS = 6000
+FAULTS = {
+    f"{prefix}{fault.name.lower()}": (fault, pattern)
+    for fault in PoolFault
+    for prefix, pattern in (("", PLAIN), ("tls-", TLS_KEEP_ALIVE))
+}
+"""The two groups take turns, so each has a minute in which to recover."""
+CASES = (*FAULTS, "cost", "meter")
+_NODES = ("node1", "node2", "node3")
+_PROXY_HOST = "client2"
+_WRK_OPTIONS = {"kept alive": [], "new connections": ["-H", "Connection: close"]}
+_COST_ROUNDS = 3
+_METER_PAIRS = 20
+_METER_GOAL_PERCENT = 3
+_MORE_FAILED_GOAL = REQUESTS // 100
+_ROW = "{:<11} {:<8} {:>14} {:>7}  {}"
+
+
+def main() -> int:
+    """Run the bench."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("cases", nargs="*", metavar="CASE", default=CASES)
+    cases = parser.parse_args().cases
+    if unknown := set(cases) - set(CASES):
+        parser.error(f"there is no case {', '.join(sorted(unknown))}; choose from {', '.join(CASES)}")
+    netns.require_tools(load.WRK | {"haproxy": "haproxy"})
+    lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", pool=True))
+    try:
+        lab.up()
+        farm = Farm(lab)
+        farm.wait_serving(_NODES, seconds=60)
+        found = {
+            "faults": compare_faults(PoolSite(farm), [case for case in cases if case in FAULTS]),
+            "cost": compare_cost(farm) if "cost" in cases else {},
+            "meter": cost_of_measuring(lab) if "meter" in cases else {},
+        }
+    finally:
+        lab.down()
+    if set(cases) == set(CASES):
+        version = netns.tool(["haproxy", "-v"], subject="HAProxy").split()[2].partition("-")[0]
+        method = {"haproxy": version, "rate": RATE, "requests": REQUESTS}
+        print(f"written to {publish('balancers', method | found)}")
+    missed = list(missed_goals(found))
+    print(f"goals missed: {'; '.join(missed) or 'none'}")
+    return 1 if missed else 0
+
+
+def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a few words for each goal that the figures miss."""
+    for case, seen in found["faults"].items():
+        is_slow = FAULTS[case][0] is PoolFault.SLOW
+        for figure, margin in ({"failed": 0, "p95_ms": 0} if is_slow else {"failed": _MORE_FAILED_GOAL}).items():
+            if seen["farmd"][figure] > seen["HAProxy"][figure] + margin:
+                yield f"{case}, {figure} {seen['farmd'][figure]} against {seen['HAProxy'][figure]}"
+    for kind, seen in found["cost"].items():
+        if seen["ratio"] <= 1:
+            yield f"cost, {kind}"
+    for kind, seen in found["meter"].items():
+        if seen["percent"] - seen["margin_percent"] > _METER_GOAL_PERCENT:
+            yield f"meter, {kind}"
+
+
+def compare_faults(site: PoolSite, cases: list[str]) -> dict[str, Any]:
+    """Run each case with both balancers. farmd begins with full weights, and HAProxy as a new process."""
+    if any(FAULTS[case][1].is_tls for case in cases):
+        site.add_tls_module()
+    if cases:
+        print(_ROW.format("case", "balancer", f"failed of {REQUESTS}", "p95 ms", "the node's status"), flush=True)
+    found = {}
+    for case, victim in zip(cases, cycle(reversed(_NODES))):
+        fault, pattern = FAULTS[case]
+        site.farm.wait_full_shares(group_of(pattern), seconds=300)
+        with _under_fault(site, VIP, pattern, fault, victim) as ours:
+            ours["verdict"] = _verdict(site.farm, victim)
+        print(_ROW.format(case, "farmd", ours["failed"], ours["p95_ms"], ours["verdict"]), flush=True)
+        with _haproxy(site.farm) as address, _under_fault(site, address, pattern, fault, victim) as theirs:
+            print(_ROW.format(case, "HAProxy", theirs["failed"], theirs["p95_ms"], ""), flush=True)
+        found[case] = {"farmd": ours, "HAProxy": theirs}
+    return found
+
+
+def compare_cost(farm: Farm) -> dict[str, Any]:
+    """Measure the requests a second by both ways, with HAProxy in its cheaper mode, tcp."""
+    found = {}
+    with _haproxy(farm) as address:
+        for kind in _WRK_OPTIONS:
+            rounds = [[_wrk(farm.lab, to, kind, seconds=2) for to in (VIP, address)] for _ in range(_COST_ROUNDS)]
+            ours, theirs = map(statistics.median, zip(*rounds, strict=True))
+            found[kind] = {"farmd": round(ours), "HAProxy": round(theirs), "ratio": round(ours / theirs, 2)}
+            print(f"cost, {kind}: {ours:.0f} requests a second, {ours / theirs:.2f} times HAProxy's", flush=True)
+    return found
+
+
+def cost_of_measuring(lab: Lab) -> dict[str, Any]:
+    """Measure how much of the request rate the meter takes, with a margin of two standard errors."""
+    found = {}
+    for kind in _WRK_OPTIONS:
+        pairs = []
+        for number in range(_METER_PAIRS):
+            rates = {}
+            for is_on in (False, True) if number % 2 else (True, False):  # A drift favours neither.
+                for node in _NODES:
+                    with closing(TrafficMeter(lab.plan.pins / node)) as meter:
+                        meter.switch(is_on=is_on)
+                rates["on" if is_on else "off"] = _wrk(lab, VIP, kind, seconds=1)
+            pairs.append(rates)
+        usual = statistics.mean(rates["off"] for rates in pairs)
+        losses = [100 * (rates["off"] - rates["on"]) / usual for rates in pairs]
+        percent = round(statistics.mean(losses), 1)
+        margin = round(2 * statistics.stdev(losses) / math.sqrt(len(losses)), 1)
+        found[kind] = {"percent": percent, "margin_percent": margin, "pairs": pairs}
+        spread = f"{len(losses)} pairs from {min(losses):.1f} to {max(losses):.1f}"
+        print(f"meter, {kind}: {percent} ± {margin} % of the request rate ({spread})", flush=True)
+    return found
+
+
+def haproxy_cfg(address: Address, nodes: Mapping[str, Address], certificate: Path) -> str:
+    """Return HAProxy's configuration. `maxconn` leaves room for all idle visitors."""
+
+    def servers(port: int) -> str:
+        return "\n".join(f"    server {name} {node}:{port} check" for name, node in nodes.items())
+
+    return f"""global
+    maxconn 2000
+defaults
+    balance leastconn
+    option httpchk
+    timeout connect 1s
+    timeout client 5s
+    timeout server 5s
+listen nginx
+    mode tcp
+    bind {address}:{PORT_BY_CONNECTION}
+{servers(PORT_BY_CONNECTION)}
+listen pool
+    mode http
+    bind {address}:{POOL_PORT}
+    bind {address}:{POOL_TLS_PORT} ssl crt {certificate}
+    default-server observe layer7 error-limit 10 on-error mark-down
+{servers(POOL_PORT)}
+"""
+
+
+@contextmanager
+def _haproxy(farm: Farm) -> Iterator[Address]:
+    """Run HAProxy until the block ends. It gives its address once it serves."""
+    lab = farm.lab
+    address = lab.plan.host(_PROXY_HOST).addresses[0].ip
+    nodes = {host.name: host.addresses[0].ip for host in lab.plan.serving}
+    config = lab.plan.directory / "haproxy.cfg"
+    config.write_text(haproxy_cfg(address, nodes, lab.plan.home(lab.plan.serving[0]) / CERTIFICATE))
+    ask = ["curl", "--fail", "--noproxy", "*", "--max-time", "2", f"http://{address}:{POOL_PORT}/"]
+    with subprocess.Popen(lab.command(_PROXY_HOST, ["haproxy", "-q", "-f", str(config)])) as process:
+        try:
+            farm.wait("HAProxy serves", lambda: lab.exec("client1", ask).returncode == 0)
+            yield address
+        finally:
+            process.kill()
+
+
+@contextmanager
+def _under_fault(
+    site: PoolSite, address: Address, pattern: VisitPattern, fault: PoolFault, victim: str
+) -> Iterator[dict[str, Any]]:
+    """Give what the visitors got, while the fault still lasts. A failed request counts with the whole timeout."""
+    with Crowd(site.visitors_namespace, RATE, pattern, address=address, count=REQUESTS) as crowd:
+        crowd.next_views(RATE)
+        with site.fault(fault, victim):
+            views = crowd.all_views()
+            p95_s = percentile([view.took_s if view.is_served else pattern.timeout_s for view in views], 95)
+            yield {"failed": sum(not view.is_served for view in views), "p95_ms": round(p95_s * 1000)}
+
+
+def _verdict(farm: Farm, node: str) -> str:
+    return ", ".join(["healthy" if farm.status(node)["healthy"] else "not healthy", *farm.problems(node)])
+
+
+def _wrk(lab: Lab, address: Address, kind: str, *, seconds: int) -> float:
+    argv = ["wrk", "-t2", "-c60", f"-d{seconds}", *_WRK_OPTIONS[kind], f"http://{address}:{PORT_BY_CONNECTION}/"]
+    return load.parse(lab.exec("client1", argv, timeout=60).stdout).per_second
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,422 @@
+// SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
+// Measures what clients get: the filter notes a client's data, and the egress program the next data back.
+// cext/outcomes.h reads the results. In doubt a request is not counted: see docs/design/meter.md.
+#ifndef FARM_METER_H
+#define FARM_METER_H
+
+#include <linux/udp.h>
+#include "deadlines.h"
+#include "payload.h"
+#include "sockets.h"
+
+enum meter_constant {
+	WAITS_MASK = FARM_WAITS - 1,
+	NO_SLOT = FARM_WAITS,
+	WAYS = 4,		// slots in which a connection may be: one cache line
+	FLIGHT_BYTES = 1 << 24, // sequence numbers that are further apart belong to different connections
+	NO_TICKET_YET = 1,	// see farm_wait_key.greeting
+	SACK_OPTION = 0x010105, // behind two NOPs, as Linux writes it
+	TIMESTAMPS_BYTES = 12,
+};
+
+// A TCP segment or a UDP datagram, in either direction.
+struct metered {
+	struct packet p;
+	struct payload data;
+	__u32 sequence; // in the client's stream: where its data ends, or what the server acknowledges
+	__u32 data_at;
+	__u32 home; // the first of the connection's WAYS slots
+	__u16 tag;
+	__u16 rule;
+	__u8 flags; // enum tcp_flag
+};
+
+// Reads the headers of a frame of `length` bytes. Returns 0 unless it is TCP or UDP and, if it leaves, from a VIP.
+static __always_inline int read_metered(void *frame, void *end, __u32 length, int leaves, struct metered *m)
+{
+	const struct farm_table *t = active_table();
+	struct packet *p = &m->p;
+	struct tcphdr *tcp;
+	__u32 ip_end, told;
+	__be16 type;
+	void *at = after_ethernet(frame, end, &type);
+	struct ipv6hdr *ipv6 = at;
+	struct iphdr *ipv4 = at;
+
+	tcp = at ? transport_of(at, type, end) : NULL;
+	if (!tcp)
+		return 0;
+	if (type == bpf_htons(ETH_P_IP)) {
+		if (leaves && !(p->vip = find_ipv4_vip(t, ipv4->saddr)))
+			return 0;
+		p->client = address_of_ipv4(leaves ? ipv4->daddr : ipv4->saddr);
+		p->vip_address = address_of_ipv4(leaves ? ipv4->saddr : ipv4->daddr);
+		p->protocol = ipv4->protocol;
+		told = bpf_ntohs(ipv4->tot_len);
+		ip_end = offset_in(frame, at) + told;
+	} else {
+		p->ipv6 = 1;
+		p->client = address_of_ipv6(leaves ? &ipv6->daddr : &ipv6->saddr);
+		p->vip_address = address_of_ipv6(leaves ? &ipv6->saddr : &ipv6->daddr);
+		if (leaves && !(p->vip = find_ipv6_vip(t, p->vip_address)))
+			return 0;
+		p->protocol = ipv6->nexthdr;
+		told = bpf_ntohs(ipv6->payload_len);
+		ip_end = offset_in(frame, tcp) + told;
+	}
+	if (!told) // BIG TCP. Otherwise the frame's length is of no use: it includes padding
+		ip_end = length;
+	p->transport_at = offset_in(frame, tcp);
+	p->client_port = leaves ? tcp->dest : tcp->source;
+	p->vip_port = leaves ? tcp->source : tcp->dest;
+	if (p->protocol == IPPROTO_UDP && (void *)tcp + sizeof(struct udphdr) <= end) {
+		told = bpf_ntohs(((struct udphdr *)tcp)->len); // of all fragments
+		m->data.bytes = told - sizeof(struct udphdr);
+		return told >= sizeof(struct udphdr);
+	}
+	if (p->protocol != IPPROTO_TCP || (void *)(tcp + 1) > end)
+		return 0;
+	m->flags = tcp_flags(tcp);
+	m->data_at = p->transport_at + tcp->doff * 4;
+	m->data.bytes = ip_end - m->data_at;
+	m->sequence = leaves ? bpf_ntohl(tcp->ack_seq) : bpf_ntohl(tcp->seq) + (m->flags & TCP_SYN ? 1 : m->data.bytes);
+	return ip_end >= m->data_at;
+}
+
+// How many bytes of the data go into its `head`.
+static __always_inline __u64 head_bytes(const struct payload *data)
+{
+	__u64 last = data->bytes - 1;
+
+	asm volatile("" : "+r"(last)); // Linux 6.1 learns no lower bound from a comparison with 0
+	if (last >= sizeof(data->head))
+		last = sizeof(data->head) - 1;
+	asm volatile("" : "+r"(last));
+	return last + 1;
+}
+
+// The counters of the packet's rule; NULL for a probe (probe.h).
+static __always_inline struct farm_traffic *traffic_of(const struct metered *m)
+{
+	__u32 rule = m->rule;
+
+	if (unlikely(bpf_ntohs(m->p.client_port) >= FARM_PROBE_PORT)) {
+		struct farm_session_ends ends = {};
+		const struct farm_session *known = find_session(&m->p, &ends);
+
+		if (known && known->place == FARM_PROBE_PLACE)
+			return NULL;
+	}
+	return bpf_map_lookup_elem(&farm_traffic, &rule);
+}
+
+static __always_inline __u64 meter_now_us(void)
+{
+	return bpf_ktime_get_boot_ns() / 1000;
+}
+
+static __always_inline struct farm_wait *wait_at(__u64 slot)
+{
+	asm volatile("%0 &= %1" : "+r"(slot) : "i"(WAITS_MASK)); // in assembly, as in cursor_at()
+	return &farm_meter.waits[slot];
+}
+
+static __always_inline union farm_wait_key key_at(__u32 slot)
+{
+	return (union farm_wait_key){.word = *(volatile __u64 *)&wait_at(slot)->key.word};
+}
+
+static __always_inline void store_key(__u32 slot, union farm_wait_key key)
+{
+	volatile __u8 *is_due = &farm_meter.is_due[(slot & WAITS_MASK) / FARM_STRIPE_WAITS];
+
+	*(volatile __u64 *)&wait_at(slot)->key.word = key.word;
+	if (key.state >= FARM_FIRST_WAITING && !*is_due)
+		*is_due = 1;
+}
+
+static __always_inline __u64 stir(__u64 hash, __u64 word)
+{
+	hash = (hash ^ word) * 0x9e3779b97f4a7c15ULL;
+	return hash ^ hash >> 32;
+}
+
+// Fills in `home` and `tag`. Returns the connection's slot, or NO_SLOT.
+__noinline __u32 farm_find_wait(struct metered *m)
+{
+	__u64 hash = active_table()->hash.factors[0];
+
+	if (!m)
+		return NO_SLOT;
+	hash = stir(stir(hash, m->p.client.words[0]), m->p.client.words[1]);
+	hash = stir(hash, (__u32)m->p.client_port << 16 | m->p.vip_port);
+	hash = stir(hash, m->p.vip_address.words[0] ^ m->p.vip_address.words[1]);
+	m->home = hash & (FARM_WAITS - WAYS);
+	m->tag = hash >> 48 ?: 1;
+	for (int i = 0; i < WAYS; i++) {
+		if (key_at(m->home + i).tag == m->tag)
+			return m->home + i;
+	}
+	return NO_SLOT;
+}
+
+// A slot for another connection: the oldest in which nothing waits, else the oldest that is past all deadlines.
+__noinline __u32 farm_spare_wait(__u32 home, __u32 now_us)
+{
+	__u64 best = FARM_WATCHED_US;
+	__u32 slot = NO_SLOT;
+
+	for (int i = 0; i < WAYS; i++) {
+		union farm_wait_key key = key_at(home + i);
+		__u64 rank = now_us - key.since_us;
+
+		if (!key.word)
+			return home + i;
+		if (key.state < FARM_DOUBTFUL)
+			rank += 1ULL << 32;
+		if (rank > best) {
+			best = rank;
+			slot = home + i;
+		}
+	}
+	return slot;
+}
+
+// Puts a connection into a state, from now on. With NO_SLOT it takes a spare one, if there is any.
+__noinline int farm_begin_wait(const struct metered *m, __u32 slot, __u32 state, __u32 greeting)
+{
+	const struct farm_table *t = active_table();
+	union farm_wait_key key = {.since_us = meter_now_us(), .state = state, .greeting = greeting};
+	const struct farm_rule *rule;
+	__u32 place;
+
+	if (!m)
+		return 0;
+	if (slot == NO_SLOT)
+		slot = farm_spare_wait(m->home, key.since_us);
+	if (slot == NO_SLOT)
+		return 0;
+	rule = &t->rules[m->rule & (FARM_RULE_ROOM - 1)];
+	place = rule->group * FARM_BUCKETS + bucket_of(t, &m->p, rule->affinity);
+	wait_at(slot)->sequence = m->sequence;
+	wait_at(slot)->whose = m->rule * FARM_PLACES + place;
+	key.tag = m->tag;
+	store_key(slot, key);
+	return 0;
+}
+
+// Notes data that the client has not sent before.
+static __always_inline void note_request(const struct metered *m, __u32 slot, union farm_wait_key key)
+{
+	enum content content = farm_content_of(&m->data);
+
+	if (content == CONTENT_HELLO || (key.state == FARM_WAITS_HELLO && content != CONTENT_CONTROL))
+		farm_begin_wait(m, slot, FARM_WAITS_HELLO, NO_TICKET_YET);
+	else if (content == CONTENT_HANDSHAKE || (key.state == FARM_GREETED && may_be_finished(&m->data)))
+		farm_begin_wait(m, slot, FARM_IDLE, NO_TICKET_YET);
+	else if (content == CONTENT_DATA)
+		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, key.state == FARM_DOUBTFUL ? 0 : key.greeting);
+	else if (slot != NO_SLOT && !is_among(SETTINGS_ACK_SIZES, m->data.bytes)) // it may cancel the request
+		farm_begin_wait(m, slot, FARM_IDLE, key.greeting);
+}
+
+// Follows a segment from a client.
+__noinline int farm_follow_client(struct metered *m)
+{
+	union farm_wait_key key = {};
+	__u32 slot = farm_find_wait(m), behind = FLIGHT_BYTES;
+
+	if (!m)
+		return 0;
+	if (slot != NO_SLOT) {
+		key = key_at(slot);
+		behind = wait_at(slot)->sequence - m->sequence;
+	}
+	if (m->flags & (TCP_FIN | TCP_RST)) {
+		key.state = FARM_IDLE;
+		if (slot != NO_SLOT)
+			store_key(slot, key);
+	} else if (m->flags & TCP_SYN) {
+		if (behind && !(m->flags & TCP_ACK))
+			farm_begin_wait(m, slot, FARM_WAITS_SYN, 0);
+	} else if (key.state == FARM_WAITS_SYN || key.state == FARM_UNSEEN) {
+		farm_meter.is_unseen[m->rule & (FARM_RULE_ROOM - 1)] = 1;
+		farm_begin_wait(m, slot, FARM_UNSEEN, 0);
+	} else if (behind >= FLIGHT_BYTES && m->data.bytes > (m->flags & TCP_PSH ? 0 : PROBE_BYTES)) {
+		note_request(m, slot, key);
+	}
+	return 0;
+}
+
+// Measures a frame that the filter has accepted under a rule.
+__noinline int farm_meter_in(frame_context *ctx, __u32 rule)
+{
+	struct metered m = {.rule = rule};
+	struct farm_traffic *traffic;
+
+	if (!read_metered((void *)(long)ctx->data, (void *)(long)ctx->data_end, untagged_length(ctx), 0, &m))
+		return 0;
+	traffic = traffic_of(&m);
+	if (!traffic)
+		return 0;
+	if (m.p.protocol == IPPROTO_TCP) {
+		if (m.data.bytes && read_frame(ctx, m.data_at, m.data.head, head_bytes(&m.data)))
+			return 0;
+		farm_follow_client(&m);
+	}
+	traffic->bytes_in += m.data.bytes;
+	return 0;
+}
+
+#ifndef FARM_TC
+
+// What a segment from the server means to a connection that waits.
+enum response {
+	NO_VERDICT,
+	ANSWERED,
+	FAILED,
+	RESET,
+};
+
+// Records how a wait has ended. `word`: its key until now.
+__noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct farm_traffic *traffic)
+{
+	union farm_wait_key key = {.word = word};
+	__u64 now_us = meter_now_us(), outcomes = 0, *marks;
+	__u32 waited_us = (__u32)now_us - key.since_us, place = whose % FARM_PLACES, step = 0;
+
+	if (!traffic || waited_us > FARM_EXPIRY_US)
+		return 0;
+	if (response == ANSWERED || response == FAILED) {
+		while (step < FARM_WAIT_STEPS - 1 && waited_us > 1000U << step)
+			step++;
+		traffic->answers[step]++;
+		traffic->waited_us += waited_us;
+		traffic->errors += response == FAILED;
+		outcomes = (deadlines_passed(waited_us) ^ ALL_DEADLINES) << FARM_IN_TIME;
+	}
+	if (response != NO_VERDICT)
+		outcomes |= 1 << (response == ANSWERED ? FARM_SERVED : FARM_FAILED);
+	// No sample has reported the deadlines of a doubtful wait.
+	outcomes |=
+	    deadlines_passed_within(waited_us, key.state == FARM_DOUBTFUL ? waited_us : now_us - farm_meter.sampled_us)
+	    << FARM_LATE;
+	outcomes <<= place % FARM_WORD_BUCKETS * FARM_OUTCOMES;
+	marks = &farm_meter.outcomes[place / FARM_WORD_BUCKETS];
+	if (outcomes & ~*(volatile __u64 *)marks) {
+		__sync_fetch_and_or(marks, outcomes);
+		*(volatile __u8 *)&farm_meter.has_outcomes[place / FARM_BUCKETS] = 1;
+	}
+	return 0;
+}
+
+// The key of a connection after data from the server. `is_after`: the server had the whole request when it sent that.
+static __always_inline union farm_wait_key after_data(union farm_wait_key key, const struct payload *data, int is_after)
+{
+	__u32 record = record_bytes(data);
+	int may_answer = is_after && (key.state == FARM_WAITS_ANSWER || key.state == FARM_DOUBTFUL);
+
+	if (key.state == FARM_WAITS_HELLO) {
+		key.state = FARM_GREETED;
+	} else if (key.greeting && may_be_ticket(record) && (data->bytes == record || data->bytes == 2 * record)) {
+		// One such record may be the answer. Two of the same size are tickets.
+		int is_pair = data->bytes != record || key.greeting == record / TICKET_BLOCK_BYTES;
+
+		key.greeting = is_pair ? NO_TICKET_YET : record / TICKET_BLOCK_BYTES;
+		if (may_answer)
+			key.state = is_pair ? FARM_WAITS_ANSWER : FARM_DOUBTFUL;
+	} else if (may_answer) {
+		if ((key.greeting && data->bytes <= TLS_SETTINGS_BYTES) || farm_content_of(data) != CONTENT_DATA) {
+			key.state = FARM_DOUBTFUL;
+		} else {
+			key.state = FARM_IDLE;
+			key.greeting = 0;
+		}
+	}
+	return key;
+}
+
+// Follows a segment from the server. `has_sack`: it has no data, and reports a duplicate or a gap.
+__noinline int farm_follow_server(struct metered *m, struct farm_traffic *traffic, __u32 has_sack)
+{
+	__u32 slot = farm_find_wait(m), behind = FLIGHT_BYTES;
+	enum response response = NO_VERDICT;
+	union farm_wait_key key = {}, next;
+
+	if (!m || !traffic)
+		return 0;
+	if (slot != NO_SLOT) {
+		key = key_at(slot);
+		behind = wait_at(slot)->sequence - m->sequence;
+	}
+	if (m->flags & TCP_SYN) {
+		if (!(m->flags & TCP_ACK) || (key.state != FARM_WAITS_SYN && behind < FLIGHT_BYTES))
+			return 0;
+		traffic->connections++; // not at the SYN: a filter in a driver does not see one that is replayed
+		if (key.state != FARM_WAITS_SYN)
+			return farm_begin_wait(m, slot, FARM_IDLE, 0);
+	}
+	if (slot == NO_SLOT)
+		return 0;
+	next = key;
+	if (m->flags & TCP_RST) {
+		// Without ACK it says that the connection is not here, as to the clients of a node that has died.
+		if (m->flags & TCP_ACK && key.state >= FARM_FIRST_WAITING)
+			response = RESET;
+		next.state = FARM_IDLE;
+	} else if (has_sack || key.state == FARM_WAITS_SYN || key.state == FARM_UNSEEN ||
+		   behind + FLIGHT_BYTES >= 2 * FLIGHT_BYTES) {
+		next.state = FARM_IDLE;
+	} else if (m->data.bytes) {
+		next = after_data(key, &m->data, (__s32)behind <= 0);
+		if (key.state != FARM_IDLE && next.state == FARM_IDLE)
+			response = is_server_error(&m->data) ? FAILED : ANSWERED;
+	}
+	if (m->flags & TCP_FIN)
+		next.state = FARM_IDLE;
+	if (next.word == key.word)
+		return 0;
+	store_key(slot, next);
+	if (response != NO_VERDICT || (key.state >= FARM_FIRST_WAITING && next.state < FARM_FIRST_WAITING))
+		farm_end_wait(key.word, wait_at(slot)->whose, response, traffic);
+	return 0;
+}
+
+static __always_inline int has_sack(struct __sk_buff *skb, const struct metered *m)
+{
+	__u32 at = m->p.transport_at + sizeof(struct tcphdr);
+	__be32 option = 0;
+
+	if (m->data_at > at + TIMESTAMPS_BYTES)
+		at += TIMESTAMPS_BYTES;
+	return at < m->data_at && !bpf_skb_load_bytes(skb, at, &option, sizeof(option)) &&
+	       bpf_ntohl(option) >> 8 == SACK_OPTION;
+}
+
+// Measures a frame that leaves a service interface.
+__noinline int farm_meter_out(struct __sk_buff *skb)
+{
+	struct farm_traffic *traffic;
+	struct metered m = {};
+	__u8 *is_unseen;
+
+	if (!read_metered((void *)(long)skb->data, (void *)(long)skb->data_end, skb->len, 1, &m))
+		return 0;
+	m.rule = find_rule(active_table(), m.p.vip, m.p.protocol, m.p.vip_port)->number;
+	traffic = m.rule ? traffic_of(&m) : NULL;
+	if (!traffic)
+		return 0;
+	traffic->bytes_out += m.data.bytes;
+	if (m.p.protocol != IPPROTO_TCP)
+		return 0;
+	traffic->resets += !!(m.flags & TCP_RST);
+	is_unseen = &farm_meter.is_unseen[m.rule & (FARM_RULE_ROOM - 1)];
+	if (unlikely(*is_unseen))
+		*is_unseen = 0;
+	if (m.data.bytes)
+		bpf_skb_load_bytes(skb, m.data_at, m.data.head, head_bytes(&m.data));
+	return farm_follow_server(&m, traffic, !m.data.bytes && has_sack(skb, &m));
+}
+
+#endif
+#endif

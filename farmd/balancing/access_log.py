@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows a web server's access log for the statuses that TLS and HTTP/2 hide from the filter."""
+
+from __future__ import annotations
+
+import os
+import stat
+import zlib
+from contextlib import suppress
+from io import FileIO
+from pathlib import Path
+
+from farmd.balancing.log_lines import is_loopback, parse_line
+from farmd.base.errors import reason
+from farmd.base.files.handles import scoped, through
+from farmd.findings.catalogue.access_logs import ACCESS_LOG_NOT_A_FILE, ACCESS_LOG_NOT_UNDERSTOOD, ACCESS_LOG_UNREADABLE
+from farmd.findings.finding import Finding
+from farmd.model.buckets import BUCKETS
+from farmd.model.traffic import Outcomes
+
+TAIL_BYTES = 16 << 10
+TAIL_LINES = 48
+"""One call takes only the newest lines, so its cost does not grow with the traffic."""
+STRANGE_LINES = 20
+"""So many lines in a row that are not understood are a finding. A log may have other messages between its requests."""
+_BAD = frozenset(range(500, 600)) - {501, 505}
+"""Any client can get those two from a healthy server, with an unknown method or version."""
+
+
+class AccessLog:
+    """One log, followed by its name. Only `read` touches the disk: call it in a thread."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.finding: Finding | None = None
+        """Why the log was of no use at the last `read`. One that is missing or empty has no finding."""
+        self._file: FileIO | None = None
+        self._offset = 0
+        self._is_following = False
+        """The last `read` saw what was at the path, so another file there has only new lines."""
+        self._strange_lines = 0
+
+    def read(self) -> Outcomes:
+        """Return how clients have fared since the last call. The first call only finds the end of the log.
+
+        A client's bit is a hash of its address, not its bucket in the filter.
+        """
+        lines: list[str] = []
+        try:
+            lines += self._new_lines()  # Before the name is looked up: a rotated file may have got last lines.
+            self.finding = self._follow_name()
+            lines = lines or self._new_lines()
+        except OSError as error:
+            self.finding = ACCESS_LOG_UNREADABLE(path=str(self.path), cause=reason(error))
+        self._is_following = True
+        outcomes = self._outcomes(lines)
+        if self.finding is not None:
+            self.close()
+        elif self._strange_lines >= STRANGE_LINES:
+            self.finding = ACCESS_LOG_NOT_UNDERSTOOD(path=str(self.path))
+        return outcomes
+
+    def close(self) -> None:
+        """Close the file. Another `read` would start at its end."""
+        self._release()
+        self._is_following = False
+
+    def _release(self) -> None:
+        if self._file is not None:
+            with suppress(OSError):
+                self._file.close()
+        self._file = None
+
+    def _follow_name(self) -> Finding | None:
+        """Change to the file that has the log's name, once that has lines: until then the server writes the old one."""
+        current = None if self._file is None else os.fstat(self._file.fileno())
+        if current is not None and not current.st_nlink:  # Or its space would never be freed.
+            self._release()
+            current = None
+        # O_PATH opens no FIFO or device.
+        with suppress(FileNotFoundError), scoped(os.open(self.path, os.O_PATH)) as handle:
+            named = os.fstat(handle)
+            if not stat.S_ISREG(named.st_mode):
+                return ACCESS_LOG_NOT_A_FILE(path=str(self.path))
+            if named.st_size:
+                if current is None or not os.path.samestat(named, current):
+                    self._release()
+                    self._file = FileIO(os.open(through(handle), os.O_RDONLY | os.O_NONBLOCK))
+                    self._offset = 0 if self._is_following else named.st_size
+                return None
+        self._strange_lines = 0
+        return None
+
+    def _new_lines(self) -> list[str]:
+        """Return the last whole lines after the offset, and move it behind them."""
+        if self._file is None:
+            return []
+        fd = self._file.fileno()
+        size = os.fstat(fd).st_size
+        if size < self._offset:
+            self._offset = 0
+        if size == self._offset:
+            return []
+        # A line counts only with the line end before it: a piece of one may begin with a client's text.
+        start = max(0, self._offset - 1, size - TAIL_BYTES)
+        text = os.pread(fd, size - start, start).decode("latin-1")
+        is_from_top = start == self._offset == 0
+        if "\n" in text:
+            self._offset = start + text.rindex("\n") + 1
+        elif len(text) == TAIL_BYTES:
+            self._offset = size
+            self._strange_lines += 1
+        return ("\n" + text if is_from_top else text).rsplit("\n", TAIL_LINES + 1)[1:-1]
+
+    def _outcomes(self, lines: list[str]) -> Outcomes:
+        good = 0
+        bad = 0
+        for line in lines:
+            if (request := parse_line(line)) is None:
+                self._strange_lines += bool(line.strip())
+                continue
+            self._strange_lines = 0
+            address, status = request
+            if is_loopback(address):
+                continue
+            bit = 1 << (zlib.crc32(address) % BUCKETS)
+            if status in _BAD:
+                bad |= bit
+            else:
+                good |= bit
+        return Outcomes(good, bad)

@@ -1,0 +1,219 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides how much of its weight a node takes in one group. Pure. Each node decides only for itself.
+
+1. A node that is clearly worse than most peers with a full share sheds clients. If it fails the few that are left, it
+   takes none for a while.
+2. When nothing speaks against it any more, it returns step by step. Each relapse makes that slower.
+3. All nodes together shed at most half of the group's weight.
+4. If the peers suffer from the clients that they got, the node takes them back, and sheds more carefully.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import inf
+
+from farmd.balancing.outliers import DOUBT, PROOF, RELAPSE, Evidence, find_evidence
+from farmd.balancing.reports import NodeReport
+from farmd.balancing.tallies import RecentClients, Symptom, Votes, Window
+from farmd.model.traffic import Outcomes
+
+STEPS = (0, 2, 8, 16, 32, 64, 100)
+"""The percentages of its weight that a node can take."""
+FULL = STEPS[-1]
+_STEP_S = 2.0
+_STEP_WITH_SESSIONS_S = 10.0
+_FAILS_SESSIONS_S = 2.0
+"""A move ends sessions, so a node must have failed its clients for this long."""
+_SETTLE_S = 2.0
+"""The time that queues get after a move, before the node sheds more."""
+_OUT_S = 15.0
+_LONGEST_OUT_S = 120.0
+_TRIAL_S = 8.0
+"""The first step of a node that has failed. It needs some clients, which come only after the engine's hold-down."""
+_LONGEST_STEP_S = 120.0
+_RELIEF_S = 8.0
+"""The time that overloaded peers get to empty their queues, before the node takes still more."""
+_FORGET_S = 600.0
+_OVERLOAD = (Symptom.LATE_256_MS, Symptom.LATE_1024_MS, Symptom.ERROR, Symptom.LOGGED_ERROR)
+_OVERLOAD_FRACTION = 0.4
+"""A peer is overloaded if this part of its clients has one of these symptoms, beyond those that had it before."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShareState:
+    """What a node takes, why, and what it has learned."""
+
+    percent: int = FULL
+    evidence: Evidence | None = None
+    """Why the node takes less, or would if the others had room."""
+    moved_s: float = -inf
+    is_rising: bool = False
+    suspect_since_s: float | None = None
+    doubted_s: float = -inf
+    """When something last spoke against more clients."""
+    ejections: int = 0
+    relapses: int = 0
+    relapsed_at: int = FULL
+    """The percentage that was too much."""
+    before: tuple[float, ...] = ()
+    """The peers' fractions of `_OVERLOAD` when the node began to shed."""
+    floor: int = 0
+    """The percentage that the peers need it to take."""
+    floor_s: float = -inf
+    overloads: int = 0
+
+    @property
+    def symptom(self) -> Symptom | None:
+        """That of the evidence."""
+        return self.evidence.criterion.symptom if self.evidence else None
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the node has failed its clients, and has not yet shown that this is over."""
+        is_back = self.is_rising and self.percent > max(STEPS[1], self.floor)
+        return self.evidence is not None and self.evidence.criterion.is_failure and not is_back
+
+
+def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
+    """Return the state at the time of `own`.
+
+    `peers` are the other nodes that serve the group, or that take no clients by their own decision.
+    """
+    now_s = own.at_s
+    state = _forget(state, now_s)
+    full = [one for one in peers if one.percent == FULL]
+    # Nodes that shed in the same moment may exceed the half. The one with the higher number gives way.
+    if state.percent < (least := _least_percent(own, peers, [one for one in peers if one.node < own.node])):
+        return replace(_move(state, now_s, least), floor=least, floor_s=now_s)
+    has_relieved = state.floor > 0 and state.is_rising and now_s - state.moved_s < _RELIEF_S
+    if state.percent < FULL and not has_relieved and _are_overloaded(state, full):
+        floor = _above(state.percent) if state.floor else FULL
+        return replace(_move(state, now_s, floor), floor=floor, floor_s=now_s, overloads=state.overloads + 1)
+    if not state.percent:
+        is_due = now_s - state.moved_s >= _doubled(_OUT_S, state.ejections - 1, _LONGEST_OUT_S)
+        return _move(state, now_s, STEPS[1]) if is_due else state
+
+    has_sessions = any(one.has_sessions for one in (own, *peers))
+    state, evidence = _confirm(state, own, full, has_sessions=has_sessions)
+    if evidence is not None:
+        return _shed(state, now_s, evidence, full, max(state.floor, _least_percent(own, peers, peers)))
+    if state.evidence is None:
+        return state
+    if find_evidence(own.tallies, [one.tallies for one in full], DOUBT, only_failures=state.percent == FULL):
+        return replace(state, doubted_s=now_s)
+    return _rise(state, now_s, _STEP_WITH_SESSIONS_S if has_sessions else _STEP_S)
+
+
+def _forget(state: ShareState, now_s: float) -> ShareState:
+    if state.evidence is None and _FORGET_S < now_s - state.moved_s < inf:
+        return ShareState()
+    if state.floor and now_s - state.floor_s >= _doubled(_STEP_S, state.overloads, _LONGEST_STEP_S):
+        return replace(state, floor=_below(state.floor), floor_s=now_s)
+    return state
+
+
+def _confirm(
+    state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool
+) -> tuple[ShareState, Evidence | None]:
+    """Return evidence once it has lasted, and the peers have reported since it began: their fault may be the same."""
+    certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
+    evidence = find_evidence(own.tallies, [one.tallies for one in peers], certainty, only_failures=has_sessions)
+    if evidence is None:
+        return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
+    if (since_s := state.suspect_since_s) is None:
+        return replace(state, suspect_since_s=own.at_s), None
+    lasts_s = _FAILS_SESSIONS_S if has_sessions and state.percent == FULL else evidence.criterion.lasts_s
+    is_sure = own.at_s - since_s >= lasts_s and 2 * sum(one.at_s > since_s for one in peers) > len(peers)
+    return state, evidence if is_sure else None
+
+
+def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[NodeReport], least: int) -> ShareState:
+    may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5
+    percent = max(min(evidence.criterion.percent, _below(state.percent)), least, 0 if may_eject else STEPS[1])
+    is_settled = state.is_rising or now_s - state.moved_s >= _SETTLE_S or state.percent > evidence.criterion.percent
+    if state.evidence is None:
+        before = tuple(max(one.tallies[symptom][Window.SECONDS].fraction for one in peers) for symptom in _OVERLOAD)
+        state = replace(state, before=before)
+    state = replace(state, evidence=evidence, doubted_s=now_s)
+    if percent >= state.percent or not is_settled:
+        return state if state.percent <= state.floor else replace(state, is_rising=False)
+    if not percent:
+        state = replace(state, ejections=state.ejections + 1)
+    elif state.is_rising:
+        state = replace(state, relapses=state.relapses + 1, relapsed_at=state.percent)
+    return _move(state, now_s, percent)
+
+
+def _rise(state: ShareState, now_s: float, step_s: float) -> ShareState:
+    percent = _above(state.percent)
+    if state.percent < percent == state.relapsed_at:
+        step_s = _doubled(step_s, 2 * state.relapses, _LONGEST_STEP_S)
+    is_on_trial = state.is_failing and now_s - state.moved_s < _TRIAL_S
+    if is_on_trial or now_s - max(state.moved_s, state.doubted_s) < step_s:
+        return state
+    return replace(_move(state, now_s, percent), evidence=None if percent == FULL else state.evidence)
+
+
+def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Sequence[NodeReport]) -> int:
+    """Return the lowest step that leaves the group half of its weight, beside what `shedding` have shed."""
+    half = FULL * sum(one.ceiling for one in (own, *peers)) // 2 if peers else 0
+    room = max(0, half - sum(one.ceiling * (FULL - one.percent) for one in shedding))
+    return next(step for step in STEPS if own.ceiling * (FULL - step) <= room)
+
+
+def _are_overloaded(state: ShareState, peers: Sequence[NodeReport]) -> bool:
+    def suffers(peer: NodeReport) -> bool:
+        return any(
+            votes.bad >= PROOF.clients and votes.fraction >= before + _OVERLOAD_FRACTION
+            for symptom, before in zip(_OVERLOAD, state.before, strict=True)
+            for votes in [_latest(peer.tallies[symptom])]
+        )
+
+    # If half of the peers suffer, a slow node is of use to their clients. A failing one is not.
+    return bool(peers) and 2 * sum(map(suffers, peers)) >= len(peers) + state.is_failing
+
+
+def _latest(windows: Sequence[Votes]) -> Votes:
+    """Return the last second's votes, or more if these are few."""
+    return windows[Window.SECOND if windows[Window.SECOND].total >= 2 * PROOF.clients else Window.SECONDS]
+
+
+def _move(state: ShareState, now_s: float, percent: int) -> ShareState:
+    return replace(state, percent=percent, moved_s=now_s, is_rising=percent >= state.percent, suspect_since_s=None)
+
+
+def _above(percent: int) -> int:
+    return STEPS[min(STEPS.index(percent) + 1, len(STEPS) - 1)]
+
+
+def _below(percent: int) -> int:
+    return STEPS[max(STEPS.index(percent) - 1, 0)]
+
+
+def _doubled(seconds: float, times: int, longest_s: float) -> float:
+    return min(seconds * (1 << min(times, 16)), longest_s)
+
+
+class GroupBalancer:
+    """Keeps one group's tallies and state between the steps."""
+
+    def __init__(self, node: int) -> None:
+        self.state = ShareState()
+        self._node = node
+        self._recent = RecentClients()
+
+    def observe(
+        self, now_s: float, symptoms: Mapping[Symptom, Outcomes], own: int, ceiling: int, *, has_sessions: bool
+    ) -> NodeReport:
+        """Take in a sample, and return the report for the peers. `own` is the bitmap of this node's buckets."""
+        self._recent.add(now_s, symptoms)
+        tallies = self._recent.tallies(own)
+        return NodeReport(self._node, now_s, ceiling, self.state.percent, has_sessions, tallies, self.state.symptom)
+
+    def decide(self, own: NodeReport, peers: Sequence[NodeReport]) -> None:
+        """Move on to `next_share`."""
+        self.state = next_share(self.state, own, peers)
+        if self.state.percent < own.percent or not own.percent:  # Those clients came under another load.
+            self._recent = RecentClients()

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the client and the status in a line of an access log. Pure.
+
+Clients choose the user name, the request and the headers. Servers escape quotes and line ends in those, so a status is
+known by its place: after the first quoted field, or at the top level of a JSON object.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+
+_COMMON = re.compile(
+    r"([^ ]+) ([^ ]+) "  # The client and "-", or the virtual host and the client.
+    r'(?:(?:- )?"" )?'  # Apache writes an empty user name so.
+    r'[^"]*"(?<=\] ")[^"]*" ([0-9]{3})(?: |$)'
+)
+_JSON = json.JSONDecoder(strict=False)
+_CLIENT_KEYS = ("client_ip", "remote_ip", "remote_addr")
+_MAPPED = bytes(10) + b"\xff\xff"
+_LOOPBACK6 = bytes(15) + b"\x01"
+_AROUND = " \t\r\0\xef\xbb\xbf"
+"""Spaces, the hole that copytruncate may leave, and a byte order mark."""
+
+
+def parse_line(line: str) -> tuple[bytes, int] | None:
+    """Return the client's packed address and the status of a line in Latin-1; None if it is not understood."""
+    line = line.strip(_AROUND)
+    try:
+        client, status = _json_fields(line) if line.startswith("{") else _common_fields(line)
+        return _packed(client), int(status)
+    except (ValueError, OSError, RecursionError):
+        return None
+
+
+def is_loopback(address: bytes) -> bool:
+    """Whether a packed address is in 127.0.0.0/8, or is ::1."""
+    return address[0] == 127 if len(address) == 4 else address == _LOOPBACK6
+
+
+def _common_fields(line: str) -> tuple[str, str]:
+    if "\\" in line:
+        line = line.replace("\\\\", "_").replace('\\"', "_")
+    if (found := _COMMON.match(line)) is None:
+        raise ValueError("not the common log format")
+    first, second, status = found.groups()
+    return first if second == "-" else second, status
+
+
+def _json_fields(line: str) -> tuple[str, str]:
+    if "\\" in line:
+        line = line.replace("\\x", "\\u00")  # Without escape=json, nginx writes \x22.
+    entry, _ = _JSON.raw_decode(line)
+    request = entry.get("request")
+    for table in (entry, request) if isinstance(request, dict) else (entry,):
+        for key in _CLIENT_KEYS:
+            if client := table.get(key):
+                return str(client), str(entry.get("status"))
+    raise ValueError("no client")
+
+
+def _packed(client: str) -> bytes:
+    """Pack an address that may have a port or a zone. Raises OSError or ValueError."""
+    if client == "unix:":  # nginx's name for a client on a Unix socket.
+        return _LOOPBACK6
+    if client.count(":") < 2:
+        return socket.inet_pton(socket.AF_INET, client.partition(":")[0])
+    host = client.removeprefix("[").partition("]")[0].partition("%")[0]
+    return socket.inet_pton(socket.AF_INET6, host).removeprefix(_MAPPED)

@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Says whether a node's clients fare clearly worse than those of most peers. Pure.
+
+Nothing is bad by itself: long polls, a slow database and a broken page look the same on every node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import log
+from statistics import median
+
+from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
+
+
+@dataclass(frozen=True, slots=True)
+class Criterion:
+    """One way to be worse than the peers."""
+
+    symptom: Symptom
+    of_peers: Symptom
+    """Peers must meet a shorter deadline. Otherwise 65 ms would be clearly worse than 63 ms."""
+    windows: tuple[Window, ...]
+    least_fraction: float
+    percent: int
+    """The share drops to this at once. From there, and with 100, it drops by one step."""
+    lasts_s: float = 0.0
+    is_failure: bool = False
+    """Clients get no page, and not only a late one."""
+
+
+_ALL = tuple(Window)
+CRITERIA = (
+    Criterion(Symptom.ERROR, Symptom.ERROR, _ALL, 0.1, 2, is_failure=True),
+    Criterion(Symptom.LOGGED_ERROR, Symptom.LOGGED_ERROR, _ALL, 0.1, 2, is_failure=True),
+    Criterion(Symptom.LATE_2048_MS, Symptom.LATE_512_MS, _ALL[1:], 0.1, 2, is_failure=True),
+    Criterion(Symptom.LATE_1024_MS, Symptom.LATE_256_MS, _ALL[1:], 0.2, 2, is_failure=True),
+    Criterion(Symptom.UNANSWERED, Symptom.LATE_32_MS, _ALL[:1], 0.95, 2),
+    Criterion(Symptom.LATE_512_MS, Symptom.LATE_128_MS, _ALL[1:], 0.3, 8),
+    Criterion(Symptom.LATE_256_MS, Symptom.LATE_64_MS, _ALL[1:], 0.3, 8),
+    # Chance makes such queues on a busy node, but does not keep them.
+    *(
+        Criterion(Symptom(late), Symptom(late - 1), _ALL[2:], 0.6, 100, lasts_s=3.0)
+        for late in range(Symptom.LATE_2048_MS, Symptom.LATE_32_MS, -1)
+    ),
+)
+"""The gravest first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Certainty:
+    """How much evidence is needed."""
+
+    clients: int
+    g_value: float
+
+
+PROOF = Certainty(8, 24)
+"""A browser opens up to six connections. Equal nodes reach this G value once in a million comparisons."""
+RELAPSE = Certainty(3, 12)
+"""For a node that has been found worse before, and has few clients."""
+DOUBT = Certainty(2, 0)
+"""Enough to keep a node from getting more clients."""
+_FEW = 5
+"""A window with fewer clients says nothing of a trend."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """How a node is worse."""
+
+    criterion: Criterion
+    votes: Votes
+    peers_fraction: float
+
+    @property
+    def text(self) -> str:
+        """For people."""
+        others = f"against {100 * self.peers_fraction:.0f} % on the other nodes"
+        return f"{self.votes.bad} of its last {self.votes.total} clients {self.criterion.symptom.text}, {others}"
+
+
+def find_evidence(
+    own: Tallies, peers: Sequence[Tallies], certainty: Certainty, *, only_failures: bool = False
+) -> Evidence | None:
+    """Return the gravest way in which `own` is worse than more than half of `peers`."""
+    for criterion in (one for one in CRITERIA if one.is_failure or not only_failures):
+        windows = own[criterion.symptom]
+        for window in criterion.windows:
+            votes = windows[window]
+            if votes.bad < certainty.clients or votes.fraction < criterion.least_fraction or _is_over(windows, window):
+                continue
+            better = sum(_is_worse(votes, peer[criterion.of_peers], window, certainty) for peer in peers)
+            if 2 * better > len(peers):
+                return Evidence(criterion, votes, median(peer[criterion.symptom][window].fraction for peer in peers))
+    return None
+
+
+def _is_over(windows: Sequence[Votes], window: Window) -> bool:
+    """Return whether the latest clients have fared much better than those of the whole window."""
+    fraction = windows[window].fraction
+    return any(one.total * fraction >= _FEW / 2 and one.fraction < fraction / 2 for one in windows[1:window])
+
+
+def _is_worse(own: Votes, peer: Sequence[Votes], window: Window, certainty: Certainty) -> bool:
+    """Compare with the peer's worst window: a common fault does not begin or end on all nodes in the same moment."""
+    recent = [one for one in peer[: max(window, Window.SECONDS) + 1] if one.total >= _FEW]
+    if not recent:
+        return False
+    fraction = max(one.fraction for one in recent)
+    if own.fraction < min(4 * fraction, fraction + 0.5):
+        return False
+    total = recent[-1].total
+    pooled = _likelihood(own.bad + fraction * total, own.total + total)
+    return 2 * (_likelihood(*own) + _likelihood(fraction * total, total) - pooled) >= certainty.g_value
+
+
+def _likelihood(bad: float, total: float) -> float:
+    """Return the log-likelihood of a sample under its own fraction, as the G-test needs it."""
+    return sum(count * log(count / total) for count in (bad, total - bad) if count > 0)

@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The placement of a module whose clients all nodes share: what follows from its checks depends on the other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from farmd.base.net.tcp_probe import refusal
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import AllFail
+from farmd.daemon.policy.eligibility import MODULE
+from farmd.daemon.policy.health import unserved
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
+from farmd.host.net.listeners import listeners
+from farmd.model.events import EventType
+from farmd.model.nodes import MAX_WEIGHT, NodeId
+from farmd.model.rules import Protocol, Rule, with_listeners
+from farmd.model.unavailability import Unavailability
+from farmd.modules.placement import Placement
+from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.turns import RestartTurns, Turn
+
+_POLL_S = 0.5
+_CONNECT_S = 0.5
+_TOKEN_WEIGHT = MAX_WEIGHT // 100
+"""The most that a limit of 1 % leaves of a weight."""
+
+
+class AllNodes(Placement, Controller):
+    """Keeps a fault that all nodes have from becoming an outage, and limits the weight as the checks ask."""
+
+    name = "all nodes"
+    wakes_on = (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        supervisor: ModuleSupervisor,
+        engine: EngineSupervisor,
+        eligibility: Eligibility,
+        weights: OwnWeights,
+    ) -> None:
+        super().__init__()
+        self._config = config
+        self._supervisor = supervisor
+        self._engine = engine
+        self._eligibility = eligibility
+        self._weights = weights
+        self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
+        self._rules = [rule for rule in with_listeners(config.rules) if rule.group == self._group]
+        self._spreads = supervisor.config.when_all_fail is AllFail.KEEP and len(config.nodes) > 1
+        self._turns = RestartTurns(config.me.id)
+        self._turn = Turn.WAIT
+        self._listens = True
+        self._unwell: frozenset[NodeId] = frozenset()
+        """The peers that last said that the module is not healthy there."""
+        self._has_share = False
+        self._noted: object = None
+
+    @property
+    def is_usable(self) -> bool:
+        """See `Placement`."""
+        return self._spreads and self._listens and not self._supervisor.checks.lacks_a_part()
+
+    @property
+    def is_dead(self) -> bool:
+        """See `Placement`."""
+        return self._spreads and not self._listens
+
+    @property
+    def serves_unwell(self) -> bool:
+        """See `Placement`."""
+        return self._has_share and self._eligibility.is_last_resort(self._group)
+
+    def note_health(self) -> None:
+        """Say whether failing checks leave this node a last resort, before the engine hears that they fail."""
+        supervisor = self._supervisor
+        runs = supervisor.machine.serves
+        is_healthy = supervisor.checks.verdict()[0]
+        if is_healthy or not runs:
+            self._listens = runs
+        self._eligibility.tolerate(self._group, MODULE, self.is_usable and self._turn is not Turn.CLAIM)
+        noted = (runs, is_healthy, supervisor.awaits_turn, supervisor.checks.lowest_percentage(), self._turn)
+        if noted != self._noted:
+            self._noted = noted
+            self.wake()
+
+    async def step(self) -> StepResult:
+        """Compare this node with the others. While it is healthy, only news wakes it."""
+        supervisor = self._supervisor
+        if self._is_unwell():
+            began = supervisor.since
+            listens = await is_listening(self._config, self._rules)
+            if self._is_unwell() and supervisor.since == began:
+                self._listens = listens
+        report = await self._engine.report()
+        now = Snapshot(self._config, report)
+        is_current = report.has_lease and self._engine.goes_by_our_config(report)
+        if not is_current:
+            self._take_turn(frozenset(), frozenset())
+        elif report.started and (view := report.view):
+            self._recheck(now)
+            serving = frozenset(member.id for member in now.serving(self._group))
+            self._take_turn(serving, view.unavailable[self._group] if view.unavailable else frozenset())
+            self._limit_weight(now)
+        if self._is_unwell() or supervisor.awaits_turn:
+            supervisor.reconsider(has_turn=self._turn is Turn.RESTART)
+        if self._turn is Turn.RESTART:
+            self._turn = Turn.WAIT
+        is_waiting = self._is_unwell() or supervisor.checks.lowest_percentage()[0] == 0
+        return StepResult(again_s=_POLL_S if is_waiting or not is_current else None)
+
+    def _is_unwell(self) -> bool:
+        return self._spreads and self._supervisor.machine.serves and not self._supervisor.serving
+
+    def _recheck(self, now: Snapshot) -> None:
+        """Check at once when a peer fails or recovers. Else the last to fail or first to recover has everybody."""
+        peers = now.report.heard - {self._config.me.id}
+        unwell = frozenset(
+            one for one in peers if now.report.unavailability(one, self._group) is Unavailability.NOT_WELL
+        )
+        if self._spreads and unwell - self._unwell:
+            self._supervisor.checks.recheck(passing=True)
+        if self._spreads and self._unwell - unwell:
+            self._supervisor.checks.recheck(passing=False)
+        self._unwell = unwell
+
+    def _take_turn(self, serving: frozenset[NodeId], out: frozenset[NodeId]) -> None:
+        now_s = asyncio.get_running_loop().time()
+        self._has_share = self._config.me.id in serving
+        self._turns.see(now_s, serving, out)
+        supervisor = self._supervisor
+        self._turn = self._turns.decide(now_s, is_due=supervisor.awaits_turn, hangs=supervisor.checks.times_out())
+
+    def _limit_weight(self, now: Snapshot) -> None:
+        percent, check = self._supervisor.checks.lowest_percentage()
+        limit = WeightLimit(percent or int(self._is_needed(now)), f"check {check} asks for {percent} %")
+        self._weights.limit(self._group, "check", limit)
+
+    def _is_needed(self, now: Snapshot) -> bool:
+        """Return whether 0 % has to count as 1 %.
+
+        A node goes to 1 % first, and on to 0 only beside a node that has more. So the last one to get there stays.
+        """
+        view = now.report.view
+        if view is None or view.weights[self._group][self._config.me.id] > _TOKEN_WEIGHT:
+            return True
+        able = {member.id for member in now.able(self._group)} - view.drained
+        return all(view.weight(self._group, node) <= _TOKEN_WEIGHT for node in able)
+
+
+async def is_listening(config: FarmConfig, rules: Sequence[Rule]) -> bool:
+    """Return whether a socket on this node, or NAT, takes the clients of one of `rules`. Raises KernelError."""
+    sockets = await asyncio.to_thread(listeners, *{rule.protocol for rule in rules})
+    if len(unserved(config, rules, sockets)) < len(rules):
+        return True
+    tried = (
+        refusal(config.reached(str(rule.vip)), rule.port, _CONNECT_S) for rule in rules if rule.protocol is Protocol.TCP
+    )
+    return None in await asyncio.gather(*tried)

@@ -1,0 +1,247 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lets this node's shares follow what its clients get: the shell around `farmd.balancing`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from math import ceil, inf
+from typing import Any
+
+from farmd.balancing.access_log import AccessLog
+from farmd.balancing.core import FULL, STEPS, GroupBalancer, ShareState
+from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
+from farmd.balancing.tallies import NO_TALLIES, Window, symptoms_of
+from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
+from farmd.base.waiting import to_next
+from farmd.cluster.engine.calls import ExchangeTraffic
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.eligibility import MET, unmet
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
+from farmd.filter.meter import TrafficMeter
+from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS, NODE_SLOW, SHARE_RETURNING
+from farmd.findings.finding import Finding
+from farmd.model.answers import BalancingData
+from farmd.model.events import EventType, ModuleEventType
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Affinity
+from farmd.model.traffic import Outcomes
+from farmd.model.view import View
+
+TRAFFIC = "traffic"
+"""The name of the condition, and of the limit of the weight."""
+_BUSY_S = 0.1
+_BUSY_CLIENTS = 4
+"""With fewer clients in a second, quick steps would not find an outlier sooner."""
+_NODES_AT_FULL_PACE = 8
+"""Each node hears every other, so larger clusters report less often."""
+_FRESH_S = 3.0
+_SESSION_S = 1800.0
+"""A rule that has had no client for this long has no sessions to keep."""
+_WITH_SESSIONS = (Affinity.CLIENT_IP, Affinity.CLIENT_NETWORK)
+
+
+class LoadBalancing(Controller):
+    """Samples the traffic, exchanges reports with the peers, and limits this node's weights."""
+
+    name = "balancing"
+    every_s = 0.5
+    tolerates = (FarmError, RuntimeError)  # No thread can be started.
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        eligibility: Eligibility,
+        weights: OwnWeights,
+        emit: EmitEvent,
+    ) -> None:
+        super().__init__(emit)
+        self._config = config
+        self._engine = engine
+        self._eligibility = eligibility
+        self._weights = weights
+        self._groups = {group: GroupBalancer(config.me.id) for group in config.balanced}
+        self._logs = [(group, AccessLog(path)) for group in self._groups for path in config.access_logs.get(group, ())]
+        self._reading: asyncio.Future[dict[int, Outcomes]] | None = None
+        self._view: View | None = None
+        self._has_moved = True
+        self._own: dict[int, int] = {}
+        self._session_bytes = dict.fromkeys(self._groups, 0)
+        self._session_s = dict.fromkeys(self._groups, -inf)
+        self._sessions_read_s = -inf
+        self._exchanged_s = -inf
+        self._restarted: set[int] = set()
+        for group in self._groups:
+            eligibility.tolerate(group, TRAFFIC, True)
+
+    def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Note new views and recovered applications. The next step comes at its time, so that samples are equal."""
+        self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
+        if kind == ModuleEventType.SHARE and data.get("serves"):
+            self._restarted |= {group.index for group in self._config.groups if group.name == data["module"]}
+        elif kind == EventType.SERVICE_BACK:
+            self._restarted |= {rule.group for rule in self._config.rules if rule.name == data["rule"]}
+
+    async def run(self) -> None:
+        """Take steps until cancelled."""
+        with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
+            self._meter.sample(())  # What has gathered while no farmd ran is not one moment's.
+            await super().run()
+
+    async def step(self) -> StepResult:
+        """Sample; and unless there are no clients and nothing to give back, report and decide."""
+        now_s = boot_ns() / 1e9
+        samples = self._meter.sample(self._groups)
+        logged = self._take_logged(has_traffic=bool(samples))
+        if self._has_moved or self._view is None:
+            await self._read_view()
+        if (view := self._view) is None:
+            return StepResult(list(self._findings()))
+        if samples and now_s - self._sessions_read_s >= 1:
+            self._note_sessions(now_s)
+        for group in self._restarted & self._groups.keys():
+            before = self._groups[group].state
+            self._groups[group] = GroupBalancer(self._config.me.id)
+            self._act(group, before, "its application is back")
+        self._restarted.clear()
+        reports = {}
+        for group, balancer in self._groups.items():
+            symptoms = symptoms_of(samples.get(group), logged.get(group, Outcomes()))
+            ceiling = self._weights.ceiling(group, view.weights[group][self._config.me.id])
+            has_sessions = now_s - self._session_s[group] < _SESSION_S
+            own = balancer.observe(now_s, symptoms, self._own[group], ceiling, has_sessions=has_sessions)
+            if own.tallies != NO_TALLIES or balancer.state.evidence:
+                reports[group] = own
+        if reports and now_s - self._exchanged_s > _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1):
+            self._exchanged_s = now_s
+            heard = await self._exchange(view, pack_reports(view.config_id, reports))
+            for group, own in reports.items():
+                self._decide(group, own, _peers(view, group, heard, self._config))
+        clients = (windows[Window.SECOND].total for own in reports.values() for windows in own.tallies)
+        again_s = to_next(_BUSY_S, _BUSY_S / 4) if max(clients, default=0) >= _BUSY_CLIENTS else None
+        return StepResult(list(self._findings()), list(self._data()), again_s)
+
+    async def reasons(self, group: int) -> list[str]:
+        """Return a sentence for each node that takes less than its weight in `group`."""
+        if (view := self._view) is None or group not in self._groups:
+            return []
+        state = self._groups[group].state
+        found = {self._config.me.id: (state.percent, state.symptom)}
+        with suppress(FarmError):
+            peers = _peers(view, group, await self._exchange(view, b""), self._config)
+            found |= {NodeId(one.node): (one.percent, one.symptom) for one in peers}
+        sentences = []
+        for node in self._config.nodes:
+            percent, symptom = found.get(node.id, (FULL, None))
+            if percent < FULL and symptom is not None:
+                sentences.append(f"{node.name} takes {percent} % of its weight, because its clients {symptom.text}")
+        return sentences
+
+    async def _read_view(self) -> None:
+        self._has_moved = False
+        self._view = None
+        report = await self._engine.report()
+        if report.view is not None and self._engine.goes_by_our_config(report):
+            self._view = report.view
+            self._own = {group: report.view.share(group, self._config.me.id) for group in self._groups}
+
+    def _take_logged(self, *, has_traffic: bool) -> dict[int, Outcomes]:
+        """Return what the last reading has found, and begin the next. The disk of a slow node may hang."""
+        if (last := self._reading) is not None and not last.done():
+            return {}
+        self._reading = None
+        if self._logs and has_traffic:
+            self._reading = asyncio.get_running_loop().run_in_executor(None, self._read_logs)
+        return {} if last is None else last.result()
+
+    def _read_logs(self) -> dict[int, Outcomes]:
+        found: dict[int, Outcomes] = {}
+        for group, log in self._logs:
+            new = log.read()
+            known = found.get(group, Outcomes())
+            found[group] = Outcomes(known.good | new.good, known.bad | new.bad)
+        return found
+
+    def _note_sessions(self, now_s: float) -> None:
+        """Note the groups in which a rule that promises sessions has had clients."""
+        self._sessions_read_s = now_s
+        rules = [rule for rule in self._config.rules if rule.affinity in _WITH_SESSIONS and rule.group in self._groups]
+        totals = self._meter.totals(rule.index for rule in rules)
+        for group in self._groups:
+            count = sum(totals[rule.index].bytes_in for rule in rules if rule.group == group)
+            if count != self._session_bytes[group]:
+                self._session_bytes[group] = count
+                self._session_s[group] = now_s
+
+    async def _exchange(self, view: View, packed: bytes) -> dict[NodeId, dict[int, NodeReport]]:
+        heard = await self._engine.call(ExchangeTraffic(packed))
+        fresh = (one for one in heard if boot_ns() - one.at_ns < _FRESH_S * 1e9)
+        return {one.node: unpack_reports(view.config_id, one.node, one.at_ns / 1e9, one.packed) for one in fresh}
+
+    def _decide(self, group: int, own: NodeReport, peers: list[NodeReport]) -> None:
+        balancer = self._groups[group]
+        before = balancer.state
+        balancer.decide(own, peers)
+        self._act(group, before, _cause(before, balancer.state))
+
+    def _act(self, group: int, before: ShareState, cause: str) -> None:
+        state = self._groups[group].state
+        if state.percent == before.percent:
+            return
+        name = self._config.groups[group].name
+        # The condition keeps a node out, and not the weight 0: so it still serves if it is the last one.
+        self._weights.limit(group, TRAFFIC, WeightLimit(max(state.percent, STEPS[1]), cause))
+        self._eligibility.report(group, TRAFFIC, MET if state.percent else unmet(self._finding(group), is_planned=True))
+        text = f"{self._config.me.name} takes {state.percent} % of its weight in group {name}, because {cause}"
+        data = {"group": name, "percent": state.percent, "cause": cause, "is_first": before.moved_s == -inf}
+        self._emit(EventType.SHARE_ADJUSTED, text, data)
+
+    def _finding(self, group: int) -> Finding:
+        state = self._groups[group].state
+        is_needed = state.percent == FULL or state.percent == state.floor > 0
+        kind = SHARE_RETURNING if state.is_rising and not is_needed else NODE_SLOW
+        return (NODE_FAILS_CLIENTS if state.is_failing else kind)(
+            server=self._config.me.name,
+            group=self._config.groups[group].name,
+            cause=state.evidence and state.evidence.text,
+            percent=state.percent,
+            is_out=not state.percent,
+            is_lowered=0 < state.percent < FULL,
+            is_needed=is_needed,
+        )
+
+    def _findings(self) -> Iterator[Finding]:
+        yield from (self._finding(group) for group, one in self._groups.items() if one.state.evidence)
+        yield from filter(None, (log.finding for _, log in self._logs))
+
+    def _data(self) -> Iterator[BalancingData]:
+        for group, one in self._groups.items():
+            cause = one.state.evidence.text if one.state.evidence else ""
+            yield {"group": self._config.groups[group].name, "percent": one.state.percent, "cause": cause}
+
+
+def _peers(
+    view: View, group: int, heard: Mapping[NodeId, Mapping[int, NodeReport]], config: FarmConfig
+) -> list[NodeReport]:
+    """Return the reports of the peers that serve the group or have shed it. A silent one has no recent clients."""
+    peers = []
+    for node in view.members - {config.me.id}:
+        weight = view.weight(group, node)
+        report = heard.get(node, {}).get(group) or NodeReport(node, -inf, weight, FULL, False, NO_TALLIES)
+        if weight or (report.percent < FULL and node not in view.drained):
+            peers.append(report)
+    return peers
+
+
+def _cause(before: ShareState, state: ShareState) -> str:
+    if state.evidence is not None and state.percent < before.percent:
+        return state.evidence.text
+    if state.floor > before.floor:
+        return "the other nodes cannot take its clients"
+    return "its clients no longer fare worse than those of the others" if before.percent else "it is tried again"

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads what the filter and the egress program measure of this node's traffic (`ebpf/meter.h`)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from farmd.base.clock import boot_ns
+from farmd.filter._libbpf import ffi, lib
+from farmd.filter.kernel import Map, open_pin
+from farmd.filter.waiting import newest
+from farmd.model.buckets import BITMAP_BYTES
+from farmd.model.traffic import DEADLINES_MS, GroupSample, Outcomes, RuleTraffic
+
+
+class TrafficMeter:
+    """The meter of a loaded filter. Several may be open, but only one may take samples."""
+
+    def __init__(self, pin_dir: Path) -> None:
+        """Raises KernelError if no filter with a meter is pinned there."""
+        pins = newest(pin_dir)  # A filter that waits is about to replace the other one, with its maps.
+        with open_pin(Map, pins / "meter") as meter:
+            self._memory = meter.memory()
+        self._traffic = open_pin(Map, pins / "traffic")
+        self._meter = ffi.from_buffer("struct farm_meter *", self._memory, require_writable=True)
+        self._groups = ffi.new("uint8_t[]", lib.FARM_GROUPS)
+        self._bitmaps = ffi.new("uint8_t[]", lib.FARM_OUTCOMES * BITMAP_BYTES)
+        self._cpus = int(lib.libbpf_num_possible_cpus())
+
+    def sample(self, groups: Collection[int]) -> dict[int, GroupSample]:
+        """Return what the clients of these groups have got since the previous sample, whichever process took it.
+
+        Groups in which nothing has happened are left out. The outcomes of other groups are discarded.
+        """
+        samples = {}
+        count = lib.farm_meter_scan(self._meter, boot_ns() // 1000, self._groups)
+        for group in self._groups[0:count]:
+            if lib.farm_meter_take(self._meter, group, self._bitmaps) and group in groups:
+                by_deadline = {
+                    deadline_ms: Outcomes(self._bitmap(lib.FARM_IN_TIME + step), self._bitmap(lib.FARM_LATE + step))
+                    for step, deadline_ms in enumerate(DEADLINES_MS)
+                }
+                by_result = Outcomes(self._bitmap(lib.FARM_SERVED), self._bitmap(lib.FARM_FAILED))
+                samples[group] = GroupSample(by_deadline, by_result)
+        return samples
+
+    def totals(self, rules: Iterable[int]) -> dict[int, RuleTraffic]:
+        """Return the traffic of the rules with these indices. Raises KernelError."""
+        waiting = ffi.new("uint32_t[]", lib.FARM_RULE_ROOM)
+        lib.farm_meter_waiting(self._meter, boot_ns() // 1000, waiting)
+        return {rule: self._total(rule, waiting[rule]) for rule in rules}
+
+    def switch(self, *, is_on: bool) -> None:
+        """Start or stop measuring. It is on in new maps, and the setting lasts as long as they do."""
+        lib.farm_meter_switch(self._meter, is_on)
+
+    def close(self) -> None:
+        """Let go of the meter, which goes on measuring. Safe to call twice."""
+        if not self._memory.closed:
+            ffi.release(self._meter)
+            del self._meter  # A later call then raises, where C would read unmapped memory.
+            self._memory.close()
+            self._traffic.close()
+
+    def _bitmap(self, outcome: int) -> int:
+        return int.from_bytes(ffi.buffer(self._bitmaps + outcome * BITMAP_BYTES, BITMAP_BYTES)[:], "little")
+
+    def _total(self, rule: int, waiting: int) -> RuleTraffic:
+        by_cpu = self._traffic.read(rule, ffi.sizeof("struct farm_traffic") * self._cpus)
+        total = lib.farm_meter_sum(by_cpu, self._cpus)
+        return RuleTraffic(
+            connections=total.connections,
+            bytes_in=total.bytes_in,
+            bytes_out=total.bytes_out,
+            resets=total.resets,
+            errors=total.errors,
+            waiting=waiting,
+            answers=tuple(total.answers),
+            waited_us=total.waited_us,
+        )

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shell of the balancing, from made-up samples to limits, findings and stories."""
+
+import random
+from dataclasses import replace
+from unittest.mock import Mock
+
+from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
+from farmd.balancing.tallies import NO_TALLIES, Symptom, Votes, Window
+from farmd.daemon.network import balancing
+from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.model.traffic import DEADLINES_MS, GroupSample, Outcomes
+from farmd.stories.book import StoryBook
+from farmd.stories.moments import Moment
+from farmd.stories.sentence import compose
+from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
+
+GROUP = 1
+WELL = NodeReport(1, 0.0, 100, 100, False, ((Votes(0, 100),) * len(Window),) * len(Symptom))
+
+
+async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(monkeypatch):
+    now_ns = 10**12
+    moments = []
+
+    async def ask(what, **_):
+        packed = pack_reports(farms.view().config_id, {GROUP: WELL}).hex()
+        return {"heard": [{"node": node, "at_ns": now_ns, "packed": packed} for node in (1, 2)]}
+
+    async def run(seconds, result):
+        nonlocal now_ns
+        for _ in range(2 * seconds):
+            now_ns += 500_000_000
+            sample = GroupSample(dict.fromkeys(DEADLINES_MS, Outcomes()), result)
+            shell._meter = Mock(sample=Mock(return_value={GROUP: sample}))
+            await shell.poll()
+        return [one.kind.code for one in (await shell.show()).findings]
+
+    def emit(*event):
+        moments.append(Moment("node1", now_ns // 1_000_000, *event))
+
+    monkeypatch.setattr(balancing, "boot_ns", lambda: now_ns)
+    config = farms.config()
+    monkeypatch.setattr(type(config), "balanced", frozenset({GROUP}))
+    engine = FakeEngine(ask=ask)
+    eligibility = Eligibility(config, engine)
+    weights = Mock(ceiling=Mock(return_value=100))
+    shell = balancing.LoadBalancing(config, engine, eligibility, weights, emit)
+    clients = random.Random(1).getrandbits(200)
+
+    assert await run(5, Outcomes(bad=clients)) == ["node-fails-clients"]
+    assert not eligibility.are_met(GROUP)
+    assert await shell.reasons(GROUP) == ["node1 takes 0 % of its weight, because its clients got errors"]
+    assert await run(24, Outcomes(good=clients)) == ["share-returning"]
+    assert await run(10, Outcomes(good=clients)) == []
+    assert eligibility.are_met(GROUP)
+    assert [call.args[2].percent for call in weights.limit.call_args_list] == [2, 2, 2, 8, 16, 32, 64, 100]
+
+    book = StoryBook("node1")
+    for number, moment in enumerate(moments):
+        book.hear(number, moment)
+    (draft,) = book.due(now_ns // 1_000_000)
+    story = compose(draft, moments)
+    assert draft.is_over
+    assert "clients got errors, against 0 % on the other nodes" in story.cause
+    assert "whole share again" in story.text
+
+    assert await run(5, Outcomes(bad=clients)) == ["node-fails-clients"]
+    shell.on_event("module.share", {"module": "heavy", "serves": True})
+    assert await run(1, Outcomes()) == []
+    assert eligibility.are_met(GROUP)
+
+
+def test_reports_count_only_under_the_same_configuration_and_format():
+    reports = {0: WELL, 3: replace(WELL, percent=8, symptom=Symptom.ERROR, tallies=NO_TALLIES)}
+    packed = pack_reports(5, reports)
+    assert unpack_reports(5, 1, 0.0, packed) == reports
+    assert unpack_reports(6, 1, 0.0, packed) == unpack_reports(5, 1, 0.0, packed[:-1]) == {}
