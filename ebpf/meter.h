@@ -15,6 +15,7 @@ enum meter_constant {
 	WAYS = 4,		// slots in which a connection may be: one cache line
 	FLIGHT_BYTES = 1 << 24, // sequence numbers that are further apart belong to different connections
 	NO_TICKET_YET = 1,	// see farm_wait_key.greeting
+	ONE_MORE_TICKET = 2,	// the client has sent data after what may have been the first of two
 	SACK_OPTION = 0x010105, // behind two NOPs, as Linux writes it
 	TIMESTAMPS_BYTES = 12,
 };
@@ -205,6 +206,14 @@ __noinline int farm_begin_wait(const struct metered *m, __u32 slot, __u32 state,
 	return 0;
 }
 
+// A client that goes on after a doubtful record has had its answer, unless it speaks HTTP/2 and has not waited for one.
+static __always_inline __u32 greeting_after_request(union farm_wait_key key)
+{
+	if (key.state != FARM_DOUBTFUL)
+		return key.greeting;
+	return key.greeting > ONE_MORE_TICKET ? ONE_MORE_TICKET : 0;
+}
+
 // Notes data that the client has not sent before.
 static __always_inline void note_request(const struct metered *m, __u32 slot, union farm_wait_key key)
 {
@@ -215,7 +224,7 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 	else if (content == CONTENT_HANDSHAKE || (key.state == FARM_GREETED && may_be_finished(&m->data)))
 		farm_begin_wait(m, slot, FARM_IDLE, NO_TICKET_YET);
 	else if (content == CONTENT_DATA)
-		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, key.state == FARM_DOUBTFUL ? 0 : key.greeting);
+		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, greeting_after_request(key));
 	else if (slot != NO_SLOT && !is_among(SETTINGS_ACK_SIZES, m->data.bytes)) // it may cancel the request
 		farm_begin_wait(m, slot, FARM_IDLE, key.greeting);
 }
@@ -322,7 +331,7 @@ static __always_inline union farm_wait_key after_data(union farm_wait_key key, c
 		// One such record may be the answer. Two of the same size are tickets.
 		int is_pair = data->bytes != record || key.greeting == record / TICKET_BLOCK_BYTES;
 
-		key.greeting = is_pair ? NO_TICKET_YET : record / TICKET_BLOCK_BYTES;
+		key.greeting = is_pair || key.greeting == ONE_MORE_TICKET ? NO_TICKET_YET : record / TICKET_BLOCK_BYTES;
 		if (may_answer)
 			key.state = is_pair ? FARM_WAITS_ANSWER : FARM_DOUBTFUL;
 	} else if (may_answer) {

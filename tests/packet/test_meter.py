@@ -320,6 +320,23 @@ def test_tls_handshakes_and_tickets_are_no_answers(node, pem, newest, tickets, i
     assert node.count("waiting", "answers") == (0, 1)
 
 
+def test_a_request_between_two_tickets_is_not_answered_by_the_second(node):
+    def record(kind, size):
+        return bytes([kind, 3, 3]) + (size - 5).to_bytes(2) + b"\1" * (size - 5)
+
+    client, server = node.pair()
+    say(client, server, record(22, 517))
+    say(server, client, record(22, 821))
+    say(client, server, record(20, 80))
+    for _ in range(2):
+        say(client, server, record(23, 86))
+        say(server, client, record(23, 271))
+    assert node.count("answers") == (0,)
+
+    say(server, client, record(23, 281))
+    assert node.count("answers") == (1,)
+
+
 @pytest.mark.parametrize("newest", ["1.2", "1.3"])
 def test_http2_counts_requests_and_no_control_frames(node, pem, tmp_path, newest):
     backend = node.listen("127.0.0.1", 81)
