@@ -149,8 +149,8 @@ class LocalFarm:
 
     def _departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
         missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
-        refuses_writes = self._votes.refuses_writes if self._votes else None
-        return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, refuses_writes)
+        probe_store = self._votes.probe_store if self._votes else None
+        return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, probe_store)
 
     def _lone_fence(self) -> LoneFence | None:
         if self._config.me.role is not Role.NODE:

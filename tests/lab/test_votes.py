@@ -63,8 +63,7 @@ def test_the_store_decides_who_goes_on(make_farm: MakeFarm, tmp_path: Path) -> N
         subprocess.run(["chattr", "-i", part], check=True)
     assert "the tiebreaker refuses writes" in left.stderr
 
-    store.rename(tmp_path / "gone")
-    farm.wait("both miss it", lambda: all("no tiebreaker" in str(farm.status(one)) for one in NODES), seconds=60)
+    store.rename(tmp_path / "gone")  # node1 learns that only at its next poll.
     left = farmctl("--socket", str(farm.lab.api("node2").path), "leave", "--within", "0")
     assert "the tiebreaker does not answer" in left.stderr
     farm.wait_serving(NODES, seconds=PATIENCE_S)

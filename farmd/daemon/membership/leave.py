@@ -85,14 +85,16 @@ class Departure:
         movable: Callable[[], frozenset[str]] = frozenset,
         nodes: ClusterNodes | None = None,
         missed_here: Callable[[], str] = lambda: "",
-        refuses_writes: Callable[[], bool] | None = None,
+        probe_store: Callable[[], str] | None = None,
     ) -> None:
         """`movable` returns the modules that run here, and move to another node when this node is drained.
 
         `missed_here` names the store or gateway if it does not answer this server.
-        `refuses_writes`: see `TiebreakerController`.
+        `probe_store`: see `TiebreakerController`.
         """
-        self._nodes, self._missed_here, self._refuses_writes = nodes, missed_here, refuses_writes
+        self._nodes = nodes
+        self._missed_here = missed_here
+        self._probe_store = probe_store
         self._engine = engine
         self.movable = movable
         self._me = config.me.id
@@ -127,10 +129,10 @@ class Departure:
 
     async def unreachable(self) -> str:
         """See `check_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
-        if self._refuses_writes is not None:  # The peer's last write may be minutes old. A full store refuses both.
-            with suppress(FarmError, OSError):
-                if await asyncio.wait_for(in_loose_thread(self._refuses_writes), _PATIENCE_S):
-                    return "the tiebreaker refuses writes"
+        if self._probe_store is not None:
+            with suppress(TimeoutError):
+                if fault := await asyncio.wait_for(in_loose_thread(self._probe_store), _PATIENCE_S):
+                    return fault
         said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
         missed = self._missed_here() if said is None else said
         return missed and f"{missed} does not answer"

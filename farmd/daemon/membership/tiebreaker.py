@@ -22,6 +22,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import VOTE_WANTED
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.cluster.protocol.tiebreaker import (
+    POLL_NS,
     GrantVote,
     ReadVote,
     StoreAgreement,
@@ -149,6 +150,7 @@ class TiebreakerController(Controller):
         self._held = StoredValue()
         self._marks = Marks()
         self._error = self._write_error = ""
+        self._silent_since_ns = 0
         self._is_needed = False
         """The engine has lost its peer."""
         self._next_write_ns = 0
@@ -158,10 +160,18 @@ class TiebreakerController(Controller):
         """Names the store if it does not answer; else ""."""
         return "the tiebreaker" if self._error or self._write_error else ""
 
-    def refuses_writes(self) -> bool:
-        """Try a write now; call it in a thread. Raises FarmError or OSError if the store cannot even be read."""
-        self._try_write(self._open())
-        return bool(self._write_error)
+    def probe_store(self) -> str:
+        """Try a write now, and return the fault that the peer may not know yet, or "". Call it in a thread.
+
+        The peer's last write may be minutes old, and its last read `POLL_NS`.
+        """
+        try:
+            self._try_write(self._open())
+        except (FarmError, OSError):
+            self._silent_since_ns = self._silent_since_ns or boot_ns()
+            has_peer_asked = boot_ns() - self._silent_since_ns > POLL_NS + _ANSWER_S * 1e9
+            return "" if has_peer_asked else "the tiebreaker does not answer"
+        return "the tiebreaker refuses writes" if self._write_error else ""
 
     def _open(self) -> RegisterStore:
         return RenewingStore(self._config.tiebreaker, self._config.path.with_name(CREDENTIALS))
@@ -227,8 +237,10 @@ class TiebreakerController(Controller):
             answer = await self._answer(store, command)
         except (FarmError, ValueError) as error:
             self._error, self._next_write_ns = str(error), 0
+            self._silent_since_ns = self._silent_since_ns or boot_ns()
             return voice.failed(boot_ns())
         self._error = ""
+        self._silent_since_ns = 0
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:

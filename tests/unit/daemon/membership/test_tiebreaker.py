@@ -246,3 +246,12 @@ def test_a_read_does_not_hide_that_the_vote_could_not_be_written() -> None:
     assert keeper.unreachable()
     asyncio.run(keeper._asks(is_wanted=True))
     assert "serves only while it writes to the store" in str(asyncio.run(keeper.show()).problems)
+
+
+def test_a_lost_store_keeps_a_node_from_leaving_until_its_peer_has_asked_too(tmp_path, monkeypatch):
+    keeper = keeper_of(replace(config(tmp_path), tiebreaker=f"file:{tmp_path}/gone"))
+    assert keeper.probe_store() == "the tiebreaker does not answer"
+
+    later_ns = tiebreaker.boot_ns() + 2 * tiebreaker.POLL_NS
+    monkeypatch.setattr(tiebreaker, "boot_ns", lambda: later_ns)
+    assert keeper.probe_store() == ""
