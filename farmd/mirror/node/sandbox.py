@@ -23,7 +23,8 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -128,12 +129,19 @@ def _open(path: str, device: int, inode: int) -> int:
 
 def _cover_with_tmpfs(folder: Path) -> None:
     """Hide what is in `folder`. Its subfolders are made again, empty: programs expect folders such as /run/mysqld."""
-    inside = [(path.name, path.stat()) for path in folder.iterdir() if path.is_dir() and not path.is_symlink()]
+    inside = list(_subfolders(folder))
     libc.call("mount", b"farmd-trial", os.fsencode(folder), b"tmpfs", 0, b"mode=1777")
     for name, about in inside:
         (folder / name).mkdir()
         with scoped(os.open(folder / name, os.O_PATH)) as made:
             give_owner_and_mode(made, about)
+
+
+def _subfolders(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
+    for path in folder.iterdir():
+        with suppress(OSError):  # Other programs remove theirs at any time, and a mount may be dead.
+            if stat.S_ISDIR((about := path.lstat()).st_mode):
+                yield path.name, about
 
 
 def _run(sandbox: Sandbox, script: Path, place: Path) -> tuple[int, float]:
