@@ -5,7 +5,7 @@
    takes none for a while.
 2. When nothing speaks against it any more, it returns step by step. Each relapse makes that slower.
 3. All nodes together shed at most half of the group's weight.
-4. If the peers suffer from the clients that they got, the node takes them back, and sheds more carefully.
+4. If the peers fail under the clients that they got, the node takes them back, and sheds more carefully.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
 
-from farmd.balancing.outliers import DOUBT, PROOF, RELAPSE, Evidence, find_evidence
+from farmd.balancing.outliers import CRITERIA, DOUBT, PROOF, RELAPSE, Evidence, find_evidence
 from farmd.balancing.reports import NodeReport
 from farmd.balancing.tallies import RecentClients, Symptom, Votes, Window
 from farmd.model.traffic import Outcomes
@@ -36,7 +36,9 @@ _LONGEST_STEP_S = 120.0
 _RELIEF_S = 8.0
 """The time that overloaded peers get to empty their queues, before the node takes still more."""
 _FORGET_S = 600.0
-_OVERLOAD = (Symptom.LATE_256_MS, Symptom.LATE_1024_MS, Symptom.ERROR, Symptom.LOGGED_ERROR)
+_OVERLOAD = tuple(one.symptom for one in CRITERIA if one.is_failure)
+_STRAIN = (*_OVERLOAD, Symptom.LATE_256_MS)
+"""Such a short queue may pass. So it counts as an overload only if the peers have had one before."""
 _OVERLOAD_FRACTION = 0.4
 """A peer is overloaded if this part of its clients has one of these symptoms, beyond those that had it before."""
 
@@ -58,7 +60,7 @@ class ShareState:
     relapsed_at: int = FULL
     """The percentage that was too much."""
     before: tuple[float, ...] = ()
-    """The peers' fractions of `_OVERLOAD` when the node began to shed."""
+    """The peers' fractions of `_STRAIN` when the node began to shed."""
     floor: int = 0
     """The percentage that the peers need it to take."""
     floor_s: float = -inf
@@ -88,7 +90,7 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     if state.percent < (least := _least_percent(own, peers, [one for one in peers if one.node < own.node])):
         return replace(_move(state, now_s, least), floor=least, floor_s=now_s)
     has_relieved = state.floor > 0 and state.is_rising and now_s - state.moved_s < _RELIEF_S
-    if state.percent < FULL and not has_relieved and _are_overloaded(state, full):
+    if state.percent < FULL and not has_relieved and _suffer(state, full, _STRAIN if state.overloads else _OVERLOAD):
         floor = _above(state.percent) if state.floor else FULL
         return replace(_move(state, now_s, floor), floor=floor, floor_s=now_s, overloads=state.overloads + 1)
     if not state.percent:
@@ -130,11 +132,12 @@ def _confirm(
 
 
 def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[NodeReport], least: int) -> ShareState:
-    may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5
+    # A node that is out needs its hold-down to return, which is too long for peers whose queues grow.
+    may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5 and not _suffer(state, peers, _STRAIN)
     percent = max(min(evidence.criterion.percent, _below(state.percent)), least, 0 if may_eject else STEPS[1])
     is_settled = state.is_rising or now_s - state.moved_s >= _SETTLE_S or state.percent > evidence.criterion.percent
     if state.evidence is None:
-        before = tuple(max(one.tallies[symptom][Window.SECONDS].fraction for one in peers) for symptom in _OVERLOAD)
+        before = tuple(max(one.tallies[symptom][Window.SECONDS].fraction for one in peers) for symptom in _STRAIN)
         state = replace(state, before=before)
     state = replace(state, evidence=evidence, doubted_s=now_s)
     if percent >= state.percent or not is_settled:
@@ -163,11 +166,11 @@ def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Seque
     return next(step for step in STEPS if own.ceiling * (FULL - step) <= room)
 
 
-def _are_overloaded(state: ShareState, peers: Sequence[NodeReport]) -> bool:
+def _suffer(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[Symptom]) -> bool:
     def suffers(peer: NodeReport) -> bool:
         return any(
             votes.bad >= PROOF.clients and votes.fraction >= before + _OVERLOAD_FRACTION
-            for symptom, before in zip(_OVERLOAD, state.before, strict=True)
+            for symptom, before in zip(symptoms, state.before, strict=False)
             for votes in [_latest(peer.tallies[symptom])]
         )
 

@@ -87,6 +87,8 @@ class Crowd:
         self._address = address
         self._sources = itertools.islice(itertools.cycle(sources), count and count // pattern.requests)
         self._context = tls.unchecked() if pattern.is_tls else None
+        if self._context is not None:  # A system may prefer a curve whose handshakes would take both cores.
+            self._context.set_ecdh_curve("prime256v1")
         self._views: list[PageView | None] = []
         self._closing = threading.Event()
         self._thread = ThreadPoolExecutor(1, "crowd")

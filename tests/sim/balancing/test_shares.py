@@ -74,6 +74,13 @@ def test_the_other_nodes_are_not_overloaded(seed, fault):
     assert site.nodes[2].balancer.state.is_failing
 
 
+@pytest.mark.parametrize("fault", [SLOW, ERRORS])
+def test_a_short_stall_of_the_others_sends_nobody_back_to_a_bad_node(seed, fault):
+    site = make(Site(seed).run(1), fault).run(3)
+    make(site, {"frozen_until_s": site.now_s + 0.7}, 0, 1).run(4)
+    assert max(percent for _, _, percent in site.moves) <= 16
+
+
 def test_half_of_the_weight_stays_whatever_fails(seed):
     site = Site(seed, nodes=5, rate=200).run(1)
     for number in (4, 3, 2, 1):
