@@ -22,6 +22,8 @@ from farmd.model.traffic import Outcomes
 STEPS = (0, 2, 8, 16, 32, 64, 100)
 """The percentages of its weight that a node can take."""
 FULL = STEPS[-1]
+CALM_S = 0.95
+_JUDGED = frozenset(one.symptom for one in CRITERIA)
 _STEP_S = 2.0
 _STEP_WITH_SESSIONS_S = 10.0
 _FAILS_SESSIONS_S = 2.0
@@ -206,12 +208,20 @@ class GroupBalancer:
         self.state = ShareState()
         self._node = node
         self._recent = RecentClients()
+        self._has_symptoms = False
 
-    def observe(
-        self, now_s: float, symptoms: Mapping[Symptom, Outcomes], own: int, ceiling: int, *, has_sessions: bool
-    ) -> NodeReport:
-        """Take in a sample, and return the report for the peers. `own` is the bitmap of this node's buckets."""
+    @property
+    def is_alert(self) -> bool:
+        """Whether to decide now, and ask the peers for reports. Otherwise a report every `CALM_S` is enough."""
+        return self._has_symptoms or self.state.evidence is not None or self.state.suspect_since_s is not None
+
+    def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes]) -> None:
+        """Take in a sample."""
         self._recent.add(now_s, symptoms)
+        self._has_symptoms = any(one.bad for symptom, one in symptoms.items() if symptom in _JUDGED)
+
+    def report(self, now_s: float, own: int, ceiling: int, *, has_sessions: bool) -> NodeReport:
+        """Return the report for the peers. `own` is the bitmap of this node's buckets."""
         tallies = self._recent.tallies(own)
         return NodeReport(self._node, now_s, ceiling, self.state.percent, has_sessions, tallies, self.state.symptom)
 

@@ -11,7 +11,7 @@ from typing import Any
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.config_store import KeyedConfig
-from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED
+from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
@@ -249,8 +249,8 @@ class LocalFarm:
 
     def _on_event(self, event: dict[str, Any]) -> None:
         """Record an event of the engine. That wakes the controllers that wait for it."""
-        if event["type"] == VOTE_WANTED:  # Not for people.
-            self._daemon.notify(VOTE_WANTED, {})
+        if event["type"] in (VOTE_WANTED, TRAFFIC_WANTED):  # Not for people.
+            self._daemon.notify(event["type"], {})
             return
         if "at" in event:  # It happened while no farmd listened.
             event = event | {"text": dated(event["text"], event["at"]), "data": event["data"] | {"at": event["at"]}}

@@ -124,6 +124,7 @@ class ExchangeTraffic(EngineCall[list[HeardTraffic]], name="traffic", reply_key=
     """Send these reports, if any, to all peers, and return theirs. An engine of release f4aa1ade does not know it."""
 
     packed: bytes
+    wants_reply: bool
 
 
 class SetVips(EngineCall[None], name="service"):

@@ -47,7 +47,7 @@ from farmd.cluster.engine.pauses import watch_pauses
 from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.realtime import OverloadGuard, go_realtime
 from farmd.cluster.engine.report import EngineReport, PeerReport
-from farmd.cluster.engine.settings.engine_config import UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
+from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.stopping import GentleStop
 from farmd.cluster.engine.succession import OPTION, claim, hand_over
@@ -148,6 +148,7 @@ class Engine:
             self._offers.answered,
             self._plan,
         )
+        self._awaits_traffic = False
         self._traffic: dict[NodeId, calls.HeardTraffic] = {}
         self._directed = None
         if controls.bitmaps is not None and controls.routes is not None:
@@ -249,6 +250,9 @@ class Engine:
             self._pauses.heard(sender, heartbeat.line or heartbeat.boot, arrived_ns)
         if isinstance(message, TrafficReports):
             self._traffic[sender] = calls.HeardTraffic(sender, arrived_ns, message.packed)
+            if message.wants_reply and self._awaits_traffic:
+                self._awaits_traffic = False  # Events would pile up while no daemon listens.
+                self._server.publish({"type": TRAFFIC_WANTED, "text": "", "data": {}})
         elif not isinstance(message, Macs):
             if commands := self._node.receive(now, sender, message, arrived_ns):
                 self._carry_out(commands)
@@ -389,7 +393,9 @@ class Engine:
                 return call.reply(self._pauses.take(now))
             case calls.ExchangeTraffic():
                 self._catch_up()
-                self._execute([Send(None, TrafficReports(call.packed), is_routine=True)] if call.packed else [])
+                self._awaits_traffic = True
+                reports = TrafficReports(call.packed, call.wants_reply)
+                self._execute([Send(None, reports, is_routine=not call.wants_reply)] if call.packed else [])
                 return call.reply(list(self._traffic.values()))
             case calls.RequestView():
                 self._execute(self._node.request(now, call.request, is_lasting=call.is_lasting))

@@ -10,13 +10,14 @@ from math import ceil, inf
 from typing import Any
 
 from farmd.balancing.access_log import AccessLog
-from farmd.balancing.core import FULL, STEPS, GroupBalancer, ShareState
+from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
 from farmd.balancing.tallies import NO_TALLIES, Window, symptoms_of
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.calls import ExchangeTraffic
+from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
@@ -76,6 +77,8 @@ class LoadBalancing(Controller):
         self._session_s = dict.fromkeys(self._groups, -inf)
         self._sessions_read_s = -inf
         self._exchanged_s = -inf
+        self._is_asked = False
+        self._is_busy = False
         self._restarted: set[int] = set()
         for group in self._groups:
             eligibility.tolerate(group, TRAFFIC, True)
@@ -83,6 +86,7 @@ class LoadBalancing(Controller):
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Note new views and recovered applications. The next step comes at its time, so that samples are equal."""
         self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
+        self._is_asked |= kind == TRAFFIC_WANTED
         if kind == ModuleEventType.SHARE and data.get("serves"):
             self._restarted |= {group.index for group in self._config.groups if group.name == data["module"]}
         elif kind == EventType.SERVICE_BACK:
@@ -95,7 +99,7 @@ class LoadBalancing(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """Sample; and unless there are no clients and nothing to give back, report and decide."""
+        """Sample, and compare with the peers if that is due."""
         now_s = boot_ns() / 1e9
         samples = self._meter.sample(self._groups)
         logged = self._take_logged(has_traffic=bool(samples))
@@ -110,21 +114,14 @@ class LoadBalancing(Controller):
             self._groups[group] = GroupBalancer(self._config.me.id)
             self._act(group, before, "its application is back")
         self._restarted.clear()
-        reports = {}
         for group, balancer in self._groups.items():
-            symptoms = symptoms_of(samples.get(group), logged.get(group, Outcomes()))
-            ceiling = self._weights.ceiling(group, view.weights[group][self._config.me.id])
-            has_sessions = now_s - self._session_s[group] < _SESSION_S
-            own = balancer.observe(now_s, symptoms, self._own[group], ceiling, has_sessions=has_sessions)
-            if own.tallies != NO_TALLIES or balancer.state.evidence:
-                reports[group] = own
-        if reports and now_s - self._exchanged_s > _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1):
-            self._exchanged_s = now_s
-            heard = await self._exchange(view, pack_reports(view.config_id, reports))
-            for group, own in reports.items():
-                self._decide(group, own, _peers(view, group, heard, self._config))
-        clients = (windows[Window.SECOND].total for own in reports.values() for windows in own.tallies)
-        again_s = to_next(_BUSY_S, _BUSY_S / 4) if max(clients, default=0) >= _BUSY_CLIENTS else None
+            balancer.observe(now_s, symptoms_of(samples.get(group), logged.get(group, Outcomes())))
+        is_alert = any(one.is_alert for one in self._groups.values())
+        is_calm = self._is_busy and not is_alert and not self._is_asked
+        pause_s = CALM_S if is_calm else _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1)
+        if now_s - self._exchanged_s > pause_s:
+            await self._compare(now_s, view, is_alert=is_alert)
+        again_s = to_next(_BUSY_S, _BUSY_S / 4) if self._is_busy else None
         return StepResult(list(self._findings()), list(self._data()), again_s)
 
     async def reasons(self, group: int) -> list[str]:
@@ -134,7 +131,8 @@ class LoadBalancing(Controller):
         state = self._groups[group].state
         found = {self._config.me.id: (state.percent, state.symptom)}
         with suppress(FarmError):
-            peers = _peers(view, group, await self._exchange(view, b""), self._config)
+            heard = await self._exchange(view, ExchangeTraffic(b"", wants_reply=False))
+            peers = _peers(view, group, heard, self._config)
             found |= {NodeId(one.node): (one.percent, one.symptom) for one in peers}
         sentences = []
         for node in self._config.nodes:
@@ -142,6 +140,24 @@ class LoadBalancing(Controller):
             if percent < FULL and symptom is not None:
                 sentences.append(f"{node.name} takes {percent} % of its weight, because its clients {symptom.text}")
         return sentences
+
+    async def _compare(self, now_s: float, view: View, *, is_alert: bool) -> None:
+        """Report and decide, in the groups that have clients or something to give back."""
+        self._exchanged_s = now_s
+        self._is_asked = False
+        reports = {}
+        for group, balancer in self._groups.items():
+            ceiling = self._weights.ceiling(group, view.weights[group][self._config.me.id])
+            has_sessions = now_s - self._session_s[group] < _SESSION_S
+            own = balancer.report(now_s, self._own[group], ceiling, has_sessions=has_sessions)
+            if own.tallies != NO_TALLIES or balancer.is_alert:
+                reports[group] = own
+        clients = (windows[Window.SECOND].total for own in reports.values() for windows in own.tallies)
+        self._is_busy = max(clients, default=0) >= _BUSY_CLIENTS
+        if reports:
+            heard = await self._exchange(view, ExchangeTraffic(pack_reports(view.config_id, reports), is_alert))
+            for group, own in reports.items():
+                self._decide(group, own, _peers(view, group, heard, self._config))
 
     async def _read_view(self) -> None:
         self._has_moved = False
@@ -179,8 +195,8 @@ class LoadBalancing(Controller):
                 self._session_bytes[group] = count
                 self._session_s[group] = now_s
 
-    async def _exchange(self, view: View, packed: bytes) -> dict[NodeId, dict[int, NodeReport]]:
-        heard = await self._engine.call(ExchangeTraffic(packed))
+    async def _exchange(self, view: View, call: ExchangeTraffic) -> dict[NodeId, dict[int, NodeReport]]:
+        heard = await self._engine.call(call)
         fresh = (one for one in heard if boot_ns() - one.at_ns < _FRESH_S * 1e9)
         return {one.node: unpack_reports(view.config_id, one.node, one.at_ns / 1e9, one.packed) for one in fresh}
 

@@ -5,7 +5,7 @@ import heapq
 import random
 from dataclasses import dataclass, field
 
-from farmd.balancing.core import GroupBalancer
+from farmd.balancing.core import CALM_S, GroupBalancer
 from farmd.balancing.reports import pack_reports, unpack_reports
 from farmd.balancing.tallies import symptoms_of
 from farmd.model.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of
@@ -25,6 +25,7 @@ class Node:
     workers: list = field(default_factory=lambda: [0.0] * 4)
     requests: list = field(default_factory=list)
     sampled_s: float = 0.0
+    due_s: float = 0.0
     own: int = 0
     reports: dict = field(default_factory=dict)
 
@@ -105,8 +106,14 @@ class Site:
     def _tick(self, number):
         self._after(TICK_S, "_tick", number)
         node = self.nodes[number]
-        symptoms = symptoms_of(node.sample(self.now_s), Outcomes())
-        own = node.balancer.observe(self.now_s, symptoms, node.own, 100, has_sessions=self.has_sessions)
+        node.balancer.observe(self.now_s, symptoms_of(node.sample(self.now_s), Outcomes()))
+        if node.balancer.is_alert:
+            for one in self.nodes:
+                one.due_s = self.now_s
+        if self.now_s < node.due_s:
+            return
+        node.due_s = self.now_s + CALM_S
+        own = node.balancer.report(self.now_s, node.own, 100, has_sessions=self.has_sessions)
         node.reports = unpack_reports(1, number, self.now_s, pack_reports(1, {0: own}))
         node.balancer.decide(own, [one.reports[0] for one in self.nodes if one is not node and one.reports])
         if (percent := node.balancer.state.percent) != own.percent:

@@ -21,6 +21,8 @@ UNWRITTEN = "voters.unwritten"
 """An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""
 VOTE_WANTED = "vote.wanted"
 """An event that is not for people: the daemon should ask for `vote`, which says whether the tiebreaker is needed."""
+TRAFFIC_WANTED = "traffic.wanted"
+"""An event that is not for people: a peer waits for the reports that the daemon sends with `traffic`."""
 _REPLICAS = WireForm(
     lambda replicas: [[group, *sorted(nodes)] for group, nodes in replicas.items()],
     lambda rows: {group: frozenset(nodes) for group, *nodes in rows},

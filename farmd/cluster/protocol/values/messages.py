@@ -211,6 +211,7 @@ class TrafficReports:
     """What the sender's farmd tells the others of its clients (`farmd.balancing.reports`). Engines only pass it on."""
 
     packed: bytes
+    wants_reply: bool = False
 
 
 ClusterMessage = (
@@ -445,8 +446,8 @@ def encode(message: ClusterMessage) -> bytes:
             return b"\x09" + _ask(message)
         case Macs(macs):
             return b"\x0b" + b"".join(macs)
-        case TrafficReports(packed):
-            return b"\x0d" + NUMBER.pack(len(packed)) + packed
+        case TrafficReports(packed, wants_reply):
+            return b"\x0d" + NUMBER.pack(len(packed)) + packed + BYTE.pack(wants_reply)
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
@@ -461,7 +462,7 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     9: _read_ask,
     10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),
     11: _read_macs,
-    13: lambda reader: TrafficReports(reader.block(reader.number())),
+    13: lambda reader: TrafficReports(reader.block(reader.number()), reader.flag()),
 }
 
 

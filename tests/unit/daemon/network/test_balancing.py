@@ -3,7 +3,7 @@
 
 import random
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
 from farmd.balancing.tallies import NO_TALLIES, Symptom, Votes, Window
@@ -70,6 +70,32 @@ async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(mon
     shell.on_event("module.share", {"module": "heavy", "serves": True})
     assert await run(1, Outcomes()) == []
     assert eligibility.are_met(GROUP)
+
+
+async def test_a_node_whose_clients_fare_well_reports_once_a_second_unless_a_peer_asks(monkeypatch):
+    now_ns = 10**12
+    ask = AsyncMock(return_value={"heard": []})
+    monkeypatch.setattr(balancing, "boot_ns", lambda: now_ns)
+    config = farms.config()
+    monkeypatch.setattr(type(config), "balanced", frozenset({GROUP}))
+    weights = Mock(ceiling=Mock(return_value=100))
+    shell = balancing.LoadBalancing(config, FakeEngine(ask=ask), Mock(), weights, Mock())
+    clients = random.Random(1).getrandbits(200)
+
+    async def sent(steps, result):
+        nonlocal now_ns
+        ask.reset_mock()
+        sample = GroupSample(dict.fromkeys(DEADLINES_MS, Outcomes()), result)
+        shell._meter = Mock(sample=Mock(return_value={GROUP: sample}))
+        for _ in range(steps):
+            now_ns += 100_000_000
+            await shell.poll()
+        return [call.kwargs["wants_reply"] for call in ask.call_args_list]
+
+    assert await sent(15, Outcomes(good=clients)) == [False, False]
+    shell.on_event(balancing.TRAFFIC_WANTED, {})
+    assert await sent(2, Outcomes(good=clients)) == [False]
+    assert await sent(2, Outcomes(bad=clients)) == [True, True]
 
 
 def test_reports_count_only_under_the_same_configuration_and_format():
