@@ -463,6 +463,53 @@ struct reply node_classify(struct node *node, const struct request *request, __u
 	return reply;
 }
 
+static const struct payload spoken[] = {
+    {0, ""},
+    {80, "GET /"},
+    {200, "HTTP/1.1 503"},
+    {9, {0, 0, 0, 4, 1}},	// HTTP/2's SETTINGS ACK
+    {517, {22, 3, 1, 2, 0, 1}}, // ClientHello
+    {80, {20, 3, 3, 0, 1}},	// ChangeCipherSpec and Finished
+    {271, {23, 3, 3, 1, 10}},	// a ticket
+    {35, {23, 3, 3, 0, 30}},	// a control frame
+    {281, {23, 3, 3, 1, 20}},
+};
+
+void node_converse(struct node *node, __u64 seed)
+{
+	static const __u8 flags[16] = {TCP_SYN, TCP_SYN, TCP_FIN, TCP_RST};
+	struct metered m = {.rule = 1, .p.client_port = seed & 0xffff};
+	int has_asked = 0;
+	__u32 slot;
+
+	memset(&running, 0, sizeof(running));
+	running.node = node;
+	slot = farm_find_wait(&m);
+	if (slot != NO_SLOT)
+		wait_at(slot)->key.word = 0;
+	for (int i = 0; i < 64; i++) {
+		struct farm_traffic traffic = {};
+		int answers = 0;
+
+		seed = stir(seed, i);
+		node->boot_ns += 1ULL << (seed >> 32) % 36;
+		m.flags = flags[seed >> 1 & 15];
+		m.data = spoken[m.flags ? 0 : (seed >> 16) % (sizeof(spoken) / sizeof(*spoken))];
+		if (seed & 1) {
+			m.sequence += m.data.bytes;
+			has_asked |= m.data.bytes > 0;
+			farm_follow_client(&m);
+			continue;
+		}
+		m.flags |= TCP_ACK;
+		farm_follow_server(&m, &traffic, 0);
+		for (int step = 0; step < FARM_WAIT_STEPS; step++)
+			answers += traffic.answers[step];
+		require(answers <= (has_asked && m.data.bytes), "a request has one answer, which is data");
+		has_asked -= answers;
+	}
+}
+
 int node_renew(struct node *node, struct farm_lease_call *call)
 {
 	memset(&running, 0, sizeof(running));

@@ -97,6 +97,9 @@ void node_forget(struct node *node);
 // bytes and is replaced by what left. Ends the process if the filter breaks a rule of the kernel's.
 struct reply node_classify(struct node *node, const struct request *request, __u8 *frame);
 
+// Shows the meter a connection with made-up segments of both sides.
+void node_converse(struct node *node, __u64 seed);
+
 // Runs the lease program; its return value.
 int node_renew(struct node *node, struct farm_lease_call *call);
 
