@@ -67,15 +67,8 @@ def wait_moves(farm, count):
     farm.wait(f"buckets have moved {count} times", has_moved_enough, seconds=30 + 1.5 * count)
 
 
-@pytest.mark.parametrize(
-    "delivery",
-    [
-        Delivery.DIRECTED,
-        # Both bring every packet to every node.
-        pytest.param(Delivery.FLOOD, marks=pytest.mark.rotates(1)),
-        pytest.param(Delivery.MULTICAST, marks=pytest.mark.rotates(1)),
-    ],
-)
+@pytest.mark.rotates(1)
+@pytest.mark.parametrize("delivery", [Delivery.DIRECTED, Delivery.FLOOD, Delivery.MULTICAST])
 def test_10000_connections_outlive_200_automatic_moves_and_no_syn_is_answered_twice(make_farm, delivery):
     farm = make_farm(clients=1, delivery=delivery)
     plan = farm.lab.plan
