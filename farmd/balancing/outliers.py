@@ -60,8 +60,8 @@ PROOF = Certainty(8, 24)
 """A browser opens up to six connections. Equal nodes reach this G value once in a million comparisons."""
 RELAPSE = Certainty(3, 12)
 """For a node that has been found worse before, and has few clients."""
-DOUBT = Certainty(2, 0)
-"""Enough to keep a node from getting more clients."""
+DOUBT = Certainty(1, 0)
+"""Enough to keep a node from getting more clients. With a small share of a quiet site, it may have only one."""
 _FEW = 5
 """A window with fewer clients says nothing of a trend."""
 

@@ -260,4 +260,4 @@ def _cause(before: ShareState, state: ShareState) -> str:
         return state.evidence.text
     if state.floor > before.floor:
         return "the other nodes cannot take its clients"
-    return "its clients no longer fare worse than those of the others" if before.percent else "it is tried again"
+    return "it returns step by step" if before.percent else "it is tried again"

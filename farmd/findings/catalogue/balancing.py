@@ -27,7 +27,7 @@ SHARE_RETURNING = warning(
 NODE_FAILS_CLIENTS = error(
     "node-fails-clients",
     "{server} fails clients of {group}: {cause}" + _OUTCOME,
-    "Read the application's error log on {server}. Once that is fixed, it gets its share back within a few minutes",
+    "Read the application's error log. Once that is fixed, it gets its share back within a few minutes",
     runbook="some-clients-fail",
     varying=_VARYING,
 )

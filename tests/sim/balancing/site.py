@@ -60,6 +60,7 @@ class Site:
         self.long_polls = long_polls
         self.is_varied = is_varied
         self.patience_s = patience_s
+        self.buckets = range(BUCKETS)
         self.heavy = None
         """One client: its part of all requests, its response time and its status."""
         self.now_s = 0.0
@@ -88,7 +89,7 @@ class Site:
     def _arrive(self):
         self._after(self.draw.expovariate(self.rate), "_arrive")
         is_heavy = self.heavy and self.draw.random() < self.heavy[0]
-        bucket = 7 if is_heavy else self.draw.randrange(BUCKETS)
+        bucket = 7 if is_heavy else self.draw.choice(self.buckets)
         node = self.nodes[self._owners[bucket]]
         if is_heavy or self.draw.random() < self.long_polls:
             took_s, status = self.heavy[1:] if is_heavy else (3.0, 200)

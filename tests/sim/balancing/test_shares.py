@@ -81,6 +81,15 @@ def test_a_short_stall_of_the_others_sends_nobody_back_to_a_bad_node(seed, fault
     assert max(percent for _, _, percent in site.moves) <= 16
 
 
+def test_a_node_that_fails_its_only_client_gets_no_more(seed):
+    site = make(Site(seed, rate=24).run(5), ERRORS)
+    while site.percents[2] == 100:
+        site.run(0.1)
+    own = site.run(0.5).nodes[2].own
+    site.buckets = [own.bit_length() - 1, *(one for one in range(60) if not own >> one & 1)]
+    assert [percent for _, _, percent in site.run(40).moves] == [2]
+
+
 def test_half_of_the_weight_stays_whatever_fails(seed):
     site = Site(seed, nodes=5, rate=200).run(1)
     for number in (4, 3, 2, 1):
