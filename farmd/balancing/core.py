@@ -24,6 +24,8 @@ STEPS = (0, 2, 8, 16, 32, 64, 100)
 FULL = STEPS[-1]
 CALM_S = 0.95
 _JUDGED = frozenset(one.symptom for one in CRITERIA)
+_ALERT_FRACTION = min(one.least_fraction for one in CRITERIA) / 2
+"""A busy node always has a few late clients."""
 _STEP_S = 2.0
 _STEP_WITH_SESSIONS_S = 10.0
 _FAILS_SESSIONS_S = 2.0
@@ -218,7 +220,8 @@ class GroupBalancer:
     def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes]) -> None:
         """Take in a sample."""
         self._recent.add(now_s, symptoms)
-        self._has_symptoms = any(one.bad for symptom, one in symptoms.items() if symptom in _JUDGED)
+        judged = (one for symptom, one in symptoms.items() if one.bad and symptom in _JUDGED)
+        self._has_symptoms = any(one.bad.bit_count() > _ALERT_FRACTION * one.good.bit_count() for one in judged)
 
     def report(self, now_s: float, own: int, ceiling: int, *, has_sessions: bool) -> NodeReport:
         """Return the report for the peers. `own` is the bitmap of this node's buckets."""
