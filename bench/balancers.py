@@ -7,7 +7,7 @@ slow, frozen, errors    One node's application has the fault, from the second of
                         connection. HAProxy is in mode http, with `leastconn`, a health check and `observe layer7`.
 tls-slow, ...           The same with TLS and keep-alive. HAProxy ends TLS, and speaks plain HTTP to the nodes.
 cost                    wrk against nginx. All hosts share the cores, so the rate shows a request's whole cost.
-meter                   The same in many short pairs of runs, with farmd's measuring on and off.
+meter                   The same, with farmd's measuring on and off.
 
 All cases take seven minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
 """
@@ -15,19 +15,18 @@ All cases take seven minutes, and only a run of all is stored. Exits 0 if farmd 
 from __future__ import annotations
 
 import argparse
-import math
 import os
 import statistics
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
 from typing import Any
 
+from bench.cost.meter import cost_of_measuring
 from bench.report import percentile, publish
-from farmd.filter.meter import TrafficMeter
 from farmd.lab import load, netns
 from farmd.lab.crowd import PLAIN, TLS_KEEP_ALIVE, Crowd, VisitPattern
 from farmd.lab.farm import Farm
@@ -49,8 +48,7 @@ CASES = (*FAULTS, "cost", "meter")
 _NODES = ("node1", "node2", "node3")
 _PROXY_HOST = "client2"
 _WRK_OPTIONS = {"kept alive": [], "new connections": ["-H", "Connection: close"]}
-_COST_ROUNDS = 3
-_METER_PAIRS = 20
+_COST_ROUNDS = 9
 _METER_GOAL_PERCENT = 3
 _MORE_FAILED_GOAL = REQUESTS // 100
 _ROW = "{:<11} {:<8} {:>14} {:>7}  {}"
@@ -72,7 +70,7 @@ def main() -> int:
         found = {
             "faults": compare_faults(PoolSite(farm), [case for case in cases if case in FAULTS]),
             "cost": compare_cost(farm) if "cost" in cases else {},
-            "meter": cost_of_measuring(lab) if "meter" in cases else {},
+            "meter": compare_meter(lab) if "meter" in cases else {},
         }
     finally:
         lab.down()
@@ -96,7 +94,7 @@ def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
         if seen["ratio"] <= 1:
             yield f"cost, {kind}"
     for kind, seen in found["meter"].items():
-        if seen["percent"] - seen["margin_percent"] > _METER_GOAL_PERCENT:
+        if seen["kernel_percent"] + seen["farmd_percent"] - seen["margin_percent"] > _METER_GOAL_PERCENT:
             yield f"meter, {kind}"
 
 
@@ -124,33 +122,21 @@ def compare_cost(farm: Farm) -> dict[str, Any]:
     found = {}
     with _haproxy(farm) as address:
         for kind in _WRK_OPTIONS:
-            rounds = [[_wrk(farm.lab, to, kind, seconds=2) for to in (VIP, address)] for _ in range(_COST_ROUNDS)]
+            rounds = [[_wrk(farm.lab, to, kind, seconds=1) for to in (VIP, address)] for _ in range(_COST_ROUNDS)]
             ours, theirs = map(statistics.median, zip(*rounds, strict=True))
             found[kind] = {"farmd": round(ours), "HAProxy": round(theirs), "ratio": round(ours / theirs, 2)}
             print(f"cost, {kind}: {ours:.0f} requests a second, {ours / theirs:.2f} times HAProxy's", flush=True)
     return found
 
 
-def cost_of_measuring(lab: Lab) -> dict[str, Any]:
-    """Measure how much of the request rate the meter takes, with a margin of two standard errors."""
+def compare_meter(lab: Lab) -> dict[str, Any]:
+    """Measure how much of the request rate the meter takes."""
     found = {}
     for kind in _WRK_OPTIONS:
-        pairs = []
-        for number in range(_METER_PAIRS):
-            rates = {}
-            for is_on in (False, True) if number % 2 else (True, False):  # A drift favours neither.
-                for node in _NODES:
-                    with closing(TrafficMeter(lab.plan.pins / node)) as meter:
-                        meter.switch(is_on=is_on)
-                rates["on" if is_on else "off"] = _wrk(lab, VIP, kind, seconds=1)
-            pairs.append(rates)
-        usual = statistics.mean(rates["off"] for rates in pairs)
-        losses = [100 * (rates["off"] - rates["on"]) / usual for rates in pairs]
-        percent = round(statistics.mean(losses), 1)
-        margin = round(2 * statistics.stdev(losses) / math.sqrt(len(losses)), 1)
-        found[kind] = {"percent": percent, "margin_percent": margin, "pairs": pairs}
-        spread = f"{len(losses)} pairs from {min(losses):.1f} to {max(losses):.1f}"
-        print(f"meter, {kind}: {percent} ± {margin} % of the request rate ({spread})", flush=True)
+        seen = cost_of_measuring(lab, _wrk_command(VIP, kind, seconds=120))
+        kernel = f"{seen['kernel_percent']} ± {seen['margin_percent']} % of the request rate in the kernel"
+        print(f"meter, {kind}: {kernel}, and {seen['farmd_percent']} % in farmd", flush=True)
+        found[kind] = seen
     return found
 
 
@@ -215,9 +201,12 @@ def _verdict(farm: Farm, node: str) -> str:
     return ", ".join(["healthy" if farm.status(node)["healthy"] else "not healthy", *farm.problems(node)])
 
 
+def _wrk_command(address: Address, kind: str, *, seconds: int) -> list[str]:
+    return ["wrk", "-t2", "-c60", f"-d{seconds}", *_WRK_OPTIONS[kind], f"http://{address}:{PORT_BY_CONNECTION}/"]
+
+
 def _wrk(lab: Lab, address: Address, kind: str, *, seconds: int) -> float:
-    argv = ["wrk", "-t2", "-c60", f"-d{seconds}", *_WRK_OPTIONS[kind], f"http://{address}:{PORT_BY_CONNECTION}/"]
-    return load.parse(lab.exec("client1", argv, timeout=60).stdout).per_second
+    return load.parse(lab.exec("client1", _wrk_command(address, kind, seconds=seconds), timeout=60).stdout).per_second
 
 
 if __name__ == "__main__":

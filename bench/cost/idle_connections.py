@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import multiprocessing
-import os
 import resource
 import signal
 import socket
@@ -19,8 +18,8 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 
+from bench.cost.processor import cpu_percent
 from bench.report import publish, table
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -48,19 +47,6 @@ def _hold(source: str, count: int, done: Callable[[], None]) -> None:
         signal.pause()
 
 
-def _cpu_percent(lab: Lab, seconds: float) -> float:
-    """What all of farmd's processes on node1 use of a core, from now on."""
-    folders = [Path(f"/proc/{one.pid}") for one in netns.processes(lab.plan.host("node1").namespace)]
-    stats = [folder / "stat" for folder in folders if b"-m\0farmd" in (folder / "cmdline").read_bytes()]
-
-    def ticks() -> int:
-        return sum(int(field) for stat in stats for field in stat.read_text().rpartition(")")[2].split()[11:13])
-
-    before = ticks()
-    time.sleep(seconds)
-    return round(100 * (ticks() - before) / os.sysconf("SC_CLK_TCK") / seconds, 2)
-
-
 def _measure(lab: Lab, stack: ExitStack, connections: int, seconds: float) -> dict[str, float]:
     forking = multiprocessing.get_context("fork")
 
@@ -77,7 +63,7 @@ def _measure(lab: Lab, stack: ExitStack, connections: int, seconds: float) -> di
             start(node, _serve)
     time.sleep(3)  # The nodes notice that their application was away.
     farm.wait_serving(NODES, seconds=60)
-    costs = {"at_rest": _cpu_percent(lab, seconds)}
+    costs = {"at_rest": cpu_percent(lab, ["node1"], seconds)}
     farm.wait_serving(NODES, seconds=60)
     total = connections * len(NODES)
     sources = [str(one.ip) for one in lab.plan.host("client1").addresses if one.version == 4]
@@ -87,9 +73,9 @@ def _measure(lab: Lab, stack: ExitStack, connections: int, seconds: float) -> di
         done = forking.Event()
         start("client1", partial(_hold, source, min(_EACH, total - made), done.set))
         farm.wait(f"the clients at {source} have connected", done.is_set, seconds=120)
-    costs["idle"] = _cpu_percent(lab, seconds)
+    costs["idle"] = cpu_percent(lab, ["node1"], seconds)
     lab.api("node1").set_weight("node1", 50)
-    costs["after_move"] = _cpu_percent(lab, seconds)
+    costs["after_move"] = cpu_percent(lab, ["node1"], seconds)
     farm.wait("all connections are counted", lambda: sum(farm.connections("node1").values()) >= total, seconds=60)
     return costs
 
