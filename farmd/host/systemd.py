@@ -122,7 +122,8 @@ def unconfined(
     """
     if not present():
         return argv
-    options = ["--wait", "--service-type=exec", f"--working-directory={folder}"]
+    # With type exec, a command that fails before systemd has seen it start counts as a failed start, with status 1.
+    options = ["--wait", "--service-type=simple", f"--working-directory={folder}"]
     # No connection to the journal: its disk may hang.
     options += ["--property=StandardOutput=null", "--property=StandardError=null"]
     options.append("--property=KillMode=process" if timeout_s is None else f"--property=RuntimeMaxSec={timeout_s}")

@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+import os
 import shlex
+import signal
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -75,6 +78,20 @@ def test_a_command_has_the_callers_streams_and_the_journal_gets_no_secret(server
 
     assert (done.returncode, done.stdout, done.stderr) == (7, "input\n/etc\n", "hunter2\n")
     assert "hunter2" not in sh(server, "journalctl --sync; journalctl --output=json --all")
+
+
+def test_a_command_that_ends_before_systemd_runs_again_keeps_its_status(server: Server) -> None:
+    line = unconfined("sh", "-c", "exit 7")
+    stutter = "while :; do kill -STOP $0; sleep 0.05; kill -CONT $0; sleep 0.001; done"
+    # Only a process outside of the server can stop its systemd.
+    with subprocess.Popen(["sh", "-c", stutter, str(server.pid())]) as stopper:
+        try:
+            statuses = sh(server, f"for _ in $(seq 20); do {line} || echo $?; done")
+        finally:
+            stopper.kill()
+            stopper.wait()
+            os.kill(server.pid(), signal.SIGCONT)
+    assert statuses.split() == ["7"] * 20
 
 
 def test_what_a_script_has_started_writes_to_its_log_later(server: Server) -> None:
