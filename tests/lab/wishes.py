@@ -34,6 +34,7 @@ class Wishes:
     rule: bool = False
     vip: bool = False
     timing: str = "default"
+    balance: str = "load"
     delivery: str = "flood"
     other_mac: bool = False
     gateway: bool = False
@@ -64,6 +65,7 @@ class Wishes:
         text = text.replace('name = "node2"\nnumber', f'name = "node2"\nweight = {self.weight}\nnumber')
         text = text.replace('affinity = "client-ip"\n', f'affinity = "{self.affinity}"\n')
         text = text.replace('timing = "default"', f'timing = "{self.timing}"')
+        text = text.replace('balance = "load"', f'balance = "{self.balance}"')
         text = text.replace(f'key_file = "{KEY_FILES[0]}"', f'key_file = "{self.key_file}"')
         text = text.replace(f'"{ADDRESSES[0]}"', f'"{self.address}"')
         text = text.replace(DELIVERIES["flood"], self._farm_keys())
@@ -117,6 +119,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "a rule": ("rule", _EITHER),
     "a VIP": ("vip", _EITHER),
     "the timing": ("timing", ("default", "fast")),
+    "the balancing": ("balance", ("load", "fixed")),
     "the delivery": ("delivery", tuple(DELIVERIES)),
     "the gateway": ("gateway", _EITHER),
     "packets without a rule": ("drop_without_rule", _EITHER),
@@ -134,7 +137,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "the interfaces": ("names_interface", _EITHER),
 }
 """By duty: the wish that it changes, and the values to choose from."""
-UNAGREED = frozenset({"key_file", "metrics", "health", "notify", "login", "names_interface"})
+UNAGREED = frozenset({"balance", "key_file", "metrics", "health", "notify", "login", "names_interface"})
 """Wishes that need no view: each node follows them by itself."""
 LEFT_ALONE = {
     "farm.name": "another name is refused",
