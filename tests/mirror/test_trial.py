@@ -129,7 +129,7 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
         assert (told["good"], told["said"]) == (False, "the trial: it was interrupted")
 
         told = result(nodes.two, want(nodes.two, "no first line with #!"))
-        assert told["said"] == "the sandbox cannot run the script: /tmp/trial: Exec format error"
+        assert re.fullmatch(r"the sandbox cannot run the script: /tmp/trial-\w+: Exec format error", told["said"])
 
         # A primary is not tried.
         assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]

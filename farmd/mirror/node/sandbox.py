@@ -17,6 +17,7 @@ import fcntl
 import json
 import os
 import pwd
+import secrets
 import socket
 import stat
 import struct
@@ -72,7 +73,7 @@ def main() -> None:
 
 def _answer(sandbox: Sandbox) -> Message | FarmError:
     """Set up the sandbox's mounts and loopback, and run the script."""
-    script = Path("/tmp/trial")
+    script = Path(f"/tmp/trial-{secrets.token_hex(8)}")  # Any user's folders in /tmp are made again here.
     try:
         first = _set_up_mounts_and_loopback(sandbox)
         script.write_text(sandbox.script)
