@@ -23,6 +23,7 @@ STEPS = (0, 2, 8, 16, 32, 64, 100)
 """The percentages of its weight that a node can take."""
 FULL = STEPS[-1]
 CALM_S = 0.95
+"""The time between reports while no node is alert. Just under a second, so that every tenth sample makes one."""
 _JUDGED = frozenset(one.symptom for one in CRITERIA)
 _ALERT_FRACTION = min(one.least_fraction for one in CRITERIA) / 2
 """A busy node always has a few late clients."""
@@ -171,6 +172,8 @@ def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Seque
 
 
 def _suffer(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[Symptom]) -> bool:
+    """Return whether the peers have got one of `symptoms`, a prefix of `_STRAIN`, since this node began to shed."""
+
     def suffers(peer: NodeReport) -> bool:
         return any(
             votes.bad >= PROOF.clients and votes.fraction >= before + _OVERLOAD_FRACTION

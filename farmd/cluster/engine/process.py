@@ -148,7 +148,7 @@ class Engine:
             self._offers.answered,
             self._plan,
         )
-        self._awaits_traffic = False
+        self._may_ask_for_traffic = False
         self._traffic: dict[NodeId, calls.HeardTraffic] = {}
         self._directed = None
         if controls.bitmaps is not None and controls.routes is not None:
@@ -250,8 +250,8 @@ class Engine:
             self._pauses.heard(sender, heartbeat.line or heartbeat.boot, arrived_ns)
         if isinstance(message, TrafficReports):
             self._traffic[sender] = calls.HeardTraffic(sender, arrived_ns, message.packed)
-            if message.wants_reply and self._awaits_traffic:
-                self._awaits_traffic = False  # Events would pile up while no daemon listens.
+            if message.wants_reply and self._may_ask_for_traffic:
+                self._may_ask_for_traffic = False  # Events would pile up while no daemon listens.
                 self._server.publish({"type": TRAFFIC_WANTED, "text": "", "data": {}})
         elif not isinstance(message, Macs):
             if commands := self._node.receive(now, sender, message, arrived_ns):
@@ -393,7 +393,7 @@ class Engine:
                 return call.reply(self._pauses.take(now))
             case calls.ExchangeTraffic():
                 self._catch_up()
-                self._awaits_traffic = True
+                self._may_ask_for_traffic = True
                 reports = TrafficReports(call.packed, call.wants_reply)
                 self._execute([Send(None, reports, is_routine=not call.wants_reply)] if call.packed else [])
                 return call.reply(list(self._traffic.values()))
