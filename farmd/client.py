@@ -244,14 +244,20 @@ class Client:
     def begin_sync(self, action: str = "publish", paths: Sequence[str] = (), **wanted: Any) -> Answer[SyncJob]:
         """Begin to `publish`, `compare`, `rollback` or `discard` these shared paths, or all. See `sync_job`.
 
-        `note` is for the history; `accept` lists `overwrite`, `empty` or `stale`; `scan`: look at every file;
-        `version`: where a rollback leads.
+        `note` is for the history; `accept` lists `overwrite`, `empty`, `stale` or `unhealthy`;
+        `scan`: look at every file;
+        `version`: where a rollback leads. `deploy` stages the folder `source` for the one path: see `steer_sync`.
         """
         return self._call("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
 
     def sync_job(self, job: str, after: int = 0) -> Answer[SyncJob]:
         """The steps of a job after the first `after`. Waits up to a second for one."""
         return self._call("GET", f"/v1/sync/jobs/{quote(job, safe='')}?after={after}", "SyncJob", extra_s=1)
+
+    def steer_sync(self, job: str, command: str, node: str = "") -> Answer[SyncJob]:
+        """Tell a prepared `deploy` job to `switch` or `revert` a node, or to `commit` or `abort`."""
+        body = {"command": command, "node": node}
+        return self._call("POST", f"/v1/sync/jobs/{quote(job, safe='')}", "SyncJob", body)
 
     def users(self) -> Answer[dict[str, Any]]:
         """Who may use the cluster from the network."""
