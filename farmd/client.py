@@ -35,6 +35,7 @@ from farmd.findings.catalogue.client import (
 )
 from farmd.model.envelope import API_VERSION
 from farmd.model.nodes import LEAVE_WITHIN_S
+from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
 
 if TYPE_CHECKING:
     from farmd.model.answers import (
@@ -71,6 +72,10 @@ def network_socket(api_socket: Path) -> Path:
 def module_path(name: str) -> str:
     """The URL path of a module in the API."""
     return f"/v1/modules/{quote(name, safe='')}"
+
+
+def _roll_path(roll: str) -> str:
+    return f"/v1/rolls/{quote(roll, safe='')}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,6 +292,34 @@ class Client:
     def order_module(self, name: str, verb: str, body: dict[str, Any] | None = None) -> Answer[Operation]:
         """Give a module a command such as `start`, or pass on a script's report (`say`, `resources`)."""
         return self._call("POST", f"{module_path(name)}/{quote(verb, safe='')}", "Operation", body or {})
+
+    def run_checks(self, within_s: float = 0, modules: Sequence[str] | None = None) -> Answer[CheckOutcomes]:
+        """Run the checks of `modules` now; by default of those that serve shared files on this node.
+
+        They are repeated until all pass, or `within_s` is over. A module that a person has stopped is left out.
+        """
+        body = {"within_ms": round(1000 * within_s), "modules": modules}
+        return self._call("POST", "/v1/checks", "CheckOutcomes", body, extra_s=within_s + PROBE_S)
+
+    def begin_roll(self, roll: str, what: str, *, module: str = "", path: str = "") -> Answer[RollData]:
+        """Take this node's lease for a rolling operation on a module or a shared path. The caller makes up `roll`."""
+        return self._call("PUT", _roll_path(roll), "Roll", {"what": what, "module": module, "path": path})
+
+    def roll(self, roll: str) -> Answer[RollData]:
+        """This node's part in a rolling operation."""
+        return self._call("GET", _roll_path(roll), "Roll")
+
+    def steer_roll(self, roll: str, command: str, **wanted: Any) -> Answer[Operation]:
+        """Tell this node to `renew` or `end` the lease, enter a `stage`, run a `script`, or `measure` its traffic."""
+        return self._call("POST", f"{_roll_path(roll)}/{command}", "Operation", wanted)
+
+    def canary(self, roll: str) -> Answer[CanaryData]:
+        """How this node's clients have fared beside those of the others, since all began to `measure`."""
+        return self._call("GET", f"{_roll_path(roll)}/canary", "Canary")
+
+    def restart_in_turn(self, module: str, **wanted: bool | int) -> Answer[Operation]:
+        """Begin a rolling restart that goes on without the caller. It takes `stopstart`, `force`, `within_seconds`."""
+        return self._call("POST", f"/v1/restarts/{quote(module, safe='')}", "Operation", wanted)
 
     def drill(self, module: str, *, standby: bool = False) -> Answer[Operation]:
         """Begin to hand a module over to its other node and back; an event of this node reports the result.

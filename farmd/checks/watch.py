@@ -139,6 +139,7 @@ class CheckWatch:
         self.is_stale = False
         """No poll has begun and ended since `recheck`."""
         self._is_hurried = False
+        self._askers: list[asyncio.Future[bool]] = []
         self._pausing: asyncio.Timeout | None = None
         self._task = asyncio.create_task(self._run(), name="check")
 
@@ -158,19 +159,32 @@ class CheckWatch:
         if self._pausing is not None and not self._pausing.expired():
             self._pausing.reschedule(0)
 
+    async def poll_now(self) -> bool:
+        """Return whether a poll that begins after this call is good. False if the check is stopped meanwhile."""
+        self.recheck()
+        outcome = asyncio.get_running_loop().create_future()
+        self._askers.append(outcome)
+        await asyncio.wait((outcome, self._task), return_when=asyncio.FIRST_COMPLETED)
+        return outcome.done() and bool(outcome.result())
+
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
             before, poll_began_s = (self.good, self.state), loop.time()
             self._is_hurried = False
+            askers = self._askers
+            self._askers = []
             good, text, coming_back = await self._poll()
             self.is_stale = self._is_hurried
             if not good and await self._was_held(loop.time() - poll_began_s + _CATCH_UP_S):
                 self.text = f"{text}, but that does not count while the mirror holds writes up"
+                self._askers += askers
                 await self._pause(None)
                 continue
             self.good, self.text = good, text
+            for asker in askers:
+                asker.set_result(good)
             if not coming_back:
                 patient_until = 0.0
             elif not patient_until:

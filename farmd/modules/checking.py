@@ -129,6 +129,20 @@ class ModuleChecks:
             if isinstance(watch, CheckWatch) and watch.good is passing:
                 watch.recheck()
 
+    def deciding(self) -> list[str]:
+        """Return the resources of the checks that decide about clients, also while these do not run."""
+        running = (one for one in self._config.checks if one.phase is CheckPhase.RUNNING)
+        acting = (one.resource for one in running if one.action is not ModuleAction.NONE)
+        return [name for name in acting if name not in self.untried.resources]
+
+    async def poll_now(self, resource: str) -> tuple[bool, str]:
+        """Return whether a new probe passes, and its words. A script that never ends counts with its last word."""
+        if resource not in self._watches:
+            return False, f"{resource} does not run"
+        watch = self._watches[resource][1]
+        passes = await watch.poll_now() if isinstance(watch, CheckWatch) else bool(watch.good)
+        return passes, watch.text
+
     def may_pass(self, resources: Collection[str]) -> bool:
         """Whether all of these resources are down but may be up in a moment: they rise, or are being rechecked."""
         watches = [self._watches.get(name, (None, None))[1] for name in resources]
@@ -146,9 +160,7 @@ class ModuleChecks:
         self._on_news()
 
     def _counted(self) -> list[CheckWatch | LoopingScript]:
-        tried = [one for name, one in self._watches.items() if name not in self.untried.resources]
-        running = [(check, watch) for check, watch in tried if check.phase is CheckPhase.RUNNING]
-        return [watch for check, watch in running if check.action is not ModuleAction.NONE]
+        return [self._watches[name][1] for name in self.deciding() if name in self._watches]
 
     def follow(self, machine: ModuleMachine, *, is_new: bool) -> None:
         """Run the checks that belong to the module's state now, and stop the others.

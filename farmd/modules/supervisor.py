@@ -132,6 +132,7 @@ class ModuleSupervisor:
         """What people have commanded before `has_begun`."""
         self._has_command = asyncio.Event()
         self._emitted_state = ""
+        self._is_rolled = False
         self.placement: Placement = place(self)  # Last, because it uses the supervisor.
 
     # -- life -------------------------------------------------------------------------------------------------------
@@ -270,6 +271,12 @@ class ModuleSupervisor:
             self._evaluate()
             self._end_rest()
 
+    def set_rolled(self, is_rolled: bool) -> None:
+        """Say whether a rolling operation works on the application. Failed checks then restart nothing."""
+        if is_rolled != self._is_rolled:
+            self._is_rolled = is_rolled
+            self.reconsider(has_turn=False)
+
     def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
         """Take the states of the resources on other nodes that failover rules ask about."""
         if resources != self._far:
@@ -340,6 +347,11 @@ class ModuleSupervisor:
     def is_paused(self) -> bool:
         """Somebody has paused its checks."""
         return self._file.now.paused
+
+    @property
+    def cause(self) -> str:
+        """What was wrong last, until the application is healthy again."""
+        return self._cause
 
     @property
     def is_follower(self) -> bool:
@@ -478,7 +490,7 @@ class ModuleSupervisor:
     def _evaluate(self, *, has_turn: bool = False) -> None:
         """A check has news."""
         self.awaits_turn = False
-        if self.machine.state in RUNNING and (self.is_paused or self.placement.is_updated()):
+        if self.machine.state in RUNNING and (self.is_paused or self._is_rolled or self.placement.is_updated()):
             self._settle_share()
             return
         due = self._due()

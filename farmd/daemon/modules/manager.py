@@ -64,8 +64,10 @@ from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.nodes import Role
 from farmd.model.resources import ResourceState
+from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
+from farmd.modules.check_now import check_now
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
 from farmd.modules.placement import Placement
@@ -212,6 +214,15 @@ class ModuleManager(Controller):
     def supervisors(self) -> Mapping[str, ModuleSupervisor]:
         """By name, the modules that may run on this node."""
         return self._supervisors
+
+    def serving_shared_files(self) -> list[str]:
+        """Return the modules that run on all nodes, and those with shared paths of their own."""
+        configs = (one.config for name, one in self._supervisors.items() if name not in self._early)
+        return [one.name for one in configs if one.shared or not one.has_one_owner]
+
+    async def run_checks(self, names: Sequence[str], within_s: float) -> CheckOutcomes:
+        """Run the checks of these modules now: see `check_now`."""
+        return CheckOutcomes(checks=await check_now(list(map(self._supervisor, names)), within_s))
 
     def movable(self) -> frozenset[str]:
         """Modules that run here, and go to their other node when this one is drained."""

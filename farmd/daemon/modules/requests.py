@@ -19,6 +19,14 @@ class CommandBody:
 
 
 @dataclass(frozen=True, slots=True)
+class ChecksBody:
+    """Failing checks are repeated for `within_ms`. Without `modules`: those that serve shared files."""
+
+    within_ms: int = 0
+    modules: list[str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ResourceBody:
     """A script sets the state of a resource."""
 

@@ -14,6 +14,7 @@ from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ids_here
 from farmd.daemon.modules.requests import (
     ChangePlanBody,
+    ChecksBody,
     CommandBody,
     DirectoriesBody,
     MessageBody,
@@ -29,6 +30,7 @@ from farmd.findings.catalogue.api import (
     NOT_A_SEVERITY,
     NOT_A_STATE,
     NOT_A_VIP,
+    OUT_OF_RANGE,
 )
 from farmd.findings.catalogue.footprint import STANDBY_LACKS
 from farmd.findings.finding import Severity
@@ -37,8 +39,10 @@ from farmd.model.callers import AccessRole
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.resources import ResourceState
+from farmd.model.rolling import CheckOutcomes
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
+_LONGEST_CHECKS_MS = 600_000
 _SEVERITIES = ("info", "warning", "error")
 
 
@@ -50,6 +54,14 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         if accept and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ACCEPT_NEEDS_ADMIN.error(accept=accept, role=AccessRole.ADMIN)
         return await host.command(_name(request), verb, body.cause, accept, force=body.force)
+
+    async def run_checks(_: Request, body: ChecksBody) -> CheckOutcomes:
+        """Run the checks that decide about clients now, and say what each has seen."""
+        if not 0 <= body.within_ms <= _LONGEST_CHECKS_MS:
+            span = f"whole number from 0 to {_LONGEST_CHECKS_MS}"
+            raise OUT_OF_RANGE.error(name="within_ms", text=body.within_ms, span=span)
+        names = host.serving_shared_files() if body.modules is None else list(map(str, body.modules))
+        return await host.run_checks(names, body.within_ms / 1000)
 
     async def set_resource(request: Request, body: ResourceBody) -> Operation:
         resource, state = body.resource, body.state
@@ -88,6 +100,7 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
 
     return (
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
+        ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
         ApiRoute("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a rolling operation and the nodes say to each other."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TypedDict
+
+ROLL_LEASE_S = 30
+"""Longer than a sync agent needs to revert a release whose deployment has died."""
+DRAIN_S = 30
+"""How long a node's requests get to end, unless somebody says otherwise."""
+PROBE_S = 30.0
+"""`run_checks` waits this long for one probe, whatever the check's own timeout."""
+
+
+class CheckOutcome(TypedDict):
+    """One probe of one check. `said` is the check's own words."""
+
+    module: str
+    check: str
+    passes: bool
+    said: str
+
+
+class CheckOutcomes(TypedDict):
+    """kind CheckOutcomes."""
+
+    checks: list[CheckOutcome]
+
+
+class RollStage(StrEnum):
+    """What a rolling operation wants of a node."""
+
+    SERVING = "serving"
+    """The lease only keeps other rolling operations away."""
+    DRAINING = "draining"
+    """It gets new clients only as a last resort, and closes idle connections."""
+    OUT = "out"
+    """It gets no new clients, and failed checks restart nothing."""
+    CANARY = "canary"
+    """It has a small share."""
+
+
+class RollGroup(TypedDict):
+    """A group whose clients the operation moves, on the answering node."""
+
+    name: str
+    serves: bool
+    is_well: bool
+    has_peers: bool
+    """The configuration gives another node a weight."""
+    has_relief: bool
+    """Another node, which is not drained, could take the clients now."""
+
+
+class RollData(TypedDict):
+    """kind Roll: the answering node's part in a rolling operation."""
+
+    groups: list[RollGroup]
+    modules: list[str]
+    """Those whose checks must pass."""
+    is_drained: bool
+    is_primary: bool
+    is_weighed: bool
+    """The view has the weights for the share that was asked for."""
+    connections: int | None
+    """While it drains, those that are left. None: a load balancer outside may send more."""
+    script_runs: bool
+    script_failure: str | None
+    """Empty after a success. None: this farmd has seen no script end."""
+
+
+class CanaryData(TypedDict):
+    """kind Canary: how the answering node's clients have fared beside those of the others."""
+
+    clients: int
+    is_conclusive: bool
+    """Both sides have had enough clients for a failure to show."""
+    failure: str
+    slowness: str
