@@ -74,7 +74,8 @@ def module_path(name: str) -> str:
     return f"/v1/modules/{quote(name, safe='')}"
 
 
-def _roll_path(roll: str) -> str:
+def roll_path(roll: str) -> str:
+    """The URL path of a rolling operation in the API."""
     return f"/v1/rolls/{quote(roll, safe='')}"
 
 
@@ -303,19 +304,19 @@ class Client:
 
     def begin_roll(self, roll: str, what: str, *, module: str = "", path: str = "") -> Answer[RollData]:
         """Take this node's lease for a rolling operation on a module or a shared path. The caller makes up `roll`."""
-        return self._call("PUT", _roll_path(roll), "Roll", {"what": what, "module": module, "path": path})
+        return self._call("PUT", roll_path(roll), "Roll", {"what": what, "module": module, "path": path})
 
     def roll(self, roll: str) -> Answer[RollData]:
         """This node's part in a rolling operation."""
-        return self._call("GET", _roll_path(roll), "Roll")
+        return self._call("GET", roll_path(roll), "Roll")
 
     def steer_roll(self, roll: str, command: str, **wanted: Any) -> Answer[Operation]:
         """Tell this node to `renew` or `end` the lease, enter a `stage`, run a `script`, or `measure` its traffic."""
-        return self._call("POST", f"{_roll_path(roll)}/{command}", "Operation", wanted)
+        return self._call("POST", f"{roll_path(roll)}/{command}", "Operation", wanted)
 
     def canary(self, roll: str) -> Answer[CanaryData]:
         """How this node's clients have fared beside those of the others, since all began to `measure`."""
-        return self._call("GET", f"{_roll_path(roll)}/canary", "Canary")
+        return self._call("GET", f"{roll_path(roll)}/canary", "Canary")
 
     def restart_in_turn(self, module: str, **wanted: bool | int) -> Answer[Operation]:
         """Begin a rolling restart that goes on without the caller. It takes `stopstart`, `force`, `within_seconds`."""

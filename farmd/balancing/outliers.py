@@ -62,7 +62,7 @@ RELAPSE = Certainty(3, 12)
 """For a node that has been found worse before, and has few clients."""
 DOUBT = Certainty(1, 0)
 """Enough to keep a node from getting more clients. With a small share of a quiet site, it may have only one."""
-_FEW = 5
+FEW_CLIENTS = 5
 """A window with fewer clients says nothing of a trend."""
 
 
@@ -100,12 +100,12 @@ def find_evidence(
 def _is_over(windows: Sequence[Votes], window: Window) -> bool:
     """Return whether the latest clients have fared much better than those of the whole window."""
     fraction = windows[window].fraction
-    return any(one.total * fraction >= _FEW / 2 and one.fraction < fraction / 2 for one in windows[1:window])
+    return any(one.total * fraction >= FEW_CLIENTS / 2 and one.fraction < fraction / 2 for one in windows[1:window])
 
 
 def _is_worse(own: Votes, peer: Sequence[Votes], window: Window, certainty: Certainty) -> bool:
     """Compare with the peer's worst window: a common fault does not begin or end on all nodes in the same moment."""
-    recent = [one for one in peer[: max(window, Window.SECONDS) + 1] if one.total >= _FEW]
+    recent = [one for one in peer[: max(window, Window.SECONDS) + 1] if one.total >= FEW_CLIENTS]
     if not recent:
         return False
     fraction = max(one.fraction for one in recent)

@@ -18,6 +18,7 @@ TASKS: dict[str, dict[str, str]] = {
     "Services": {
         "module": "module.commands",
         "mirror": "mirror.commands",
+        "deploy": "deploy",
         "sync": "sync",
         "certbot": "certbot",
         "drill": "module.drill",
@@ -89,6 +90,7 @@ EXAMPLES = {
     "switchover": "postgresql",
     "promote": "postgresql --node node2",
     "help": "no-quorum",
+    "deploy": "./build --to /var/www/shop --canary 5",
     "certbot": "-d www.example.com --console",
     "drill": "postgresql",
     "weight": "node3 50",
@@ -127,6 +129,7 @@ EXAMPLES = {
     "module start": "nginx",
     "module stop": "nginx --node node2",
     "module restart": "nginx",
+    "module roll": "nginx update --restart",
     "module stopstart": "nginx",
     "module forcestop": "nginx",
     "module pause": "postgresql",

@@ -46,6 +46,15 @@ AcceptOption = Annotated[
     ),
 ]
 EmptyOption = Annotated[bool, typer.Option("--force", help="Let an empty replica replace the peer's files")]
+WithinOption = Annotated[
+    int, typer.Option("--within", metavar="SECONDS", min=0, help="Node by node: how long a node's requests get to end")
+]
+LastNodeOption = Annotated[
+    bool, typer.Option("--force", help="Node by node: go on even if no other node can take a node's clients")
+]
+CheckTimeoutOption = Annotated[
+    int, typer.Option("--check-timeout", metavar="SECONDS", min=0, help="How long a node's checks get to pass")
+]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
@@ -62,6 +71,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
+    in_turn = settings.pop("in_turn", False)
     if waiting:
         settings["cls"] = waiting.command_class()
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
@@ -76,7 +86,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
             raise COMMAND_IS_FOR_ONE_NODE.error()
         if waiting:
             arguments = waiting.arguments(arguments)
-        if session.node == ALL:
+        if session.node == ALL and not in_turn:
             on_all(session, lambda one: function(one, **arguments))
         else:
             function(session, **arguments)

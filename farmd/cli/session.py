@@ -125,7 +125,8 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     """Mark a function as a verb. Its first parameter is a Session. The setting `name` overrides the function's name.
 
     `any_node`: the verb takes `--node`. Verbs without it need files or rights of this server.
-    `one_node`: it refuses `--node all`. A parameter `wait` becomes the options of `farmd.cli.waiting`.
+    `one_node`: it refuses `--node all`. `in_turn`: it carries `--node all` out itself.
+    A parameter `wait` becomes the options of `farmd.cli.waiting`.
     """
 
     def note_settings(function: V) -> V:

@@ -287,7 +287,7 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
     modules = {one["name"]: data for one in seen.nodes if (data := seen.module(module, one["name"]))}
     # The primary last: else another server would take the module over.
     have = sorted(modules, key=lambda name: modules[name]["state"] in ("PRIM", "ALONE"))
-    nodes = have if node == "all" and what in ("start", "stop") else [node]
+    nodes = have if node == "all" and what in ("start", "stop", "restart") else [node]
     if not nodes or not set(nodes) <= set(have):
         raise NO_MODULE_ON_NODE.error(module=module, node=node)
     path = f"/modules/{quote(module, safe='')}"
@@ -295,6 +295,9 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
     calls = tuple(Call("POST", f"{seen.api(one)}{path}/{verb}", body) for one in nodes)
     if node == "all":
         title, detail = say(f"command.{what}_all_title", module=module), say(f"command.{what}_all_detail")
+        if what == "restart":
+            calls = (Call("POST", f"/v1/restarts/{quote(module, safe='')}"),)
+            path = _operation_href(seen.asked, "restart")
         also = (say("command.remove_later"),) if then == "remove" else ()
         return CommandQuestion(title, detail, say(f"command.{what}_all"), path, calls, also=also)
     title, detail = say(f"command.{what}_title", module=module, node=node), say(f"command.{what}_detail")

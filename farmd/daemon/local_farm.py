@@ -33,6 +33,7 @@ from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
@@ -106,7 +107,7 @@ class LocalFarm:
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         balancing = None
-        if filter_ is not None and config.balanced:
+        if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, engine, self._eligibility, self._weights, emit))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
@@ -118,6 +119,9 @@ class LocalFarm:
             config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, module_routes.paths
         )
         daemon.add(self._modules)
+        if config.me.role is Role.NODE:
+            modules = self._modules
+            daemon.add(RollingNode(config, engine, self._eligibility, self._weights, modules, balancing, nodes, emit))
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:
             daemon.add(registers)

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import some_of, with_node_name
 from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS
-from farmd.findings.catalogue.health import SERVICE_STOPPED
+from farmd.findings.catalogue.health import NODE_UNAVAILABLE, SERVICE_STOPPED
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
+from farmd.findings.catalogue.rolling import ROLL_UNDER_WAY
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE
 from farmd.findings.finding import Severity
@@ -24,6 +25,7 @@ def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Servi
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
     problems = [one for _, one in reports]
     reports = [(node, one) for node, one in reports if not (PEER_CANNOT_SERVE.matches(one) and ejection(one, problems))]
+    reports = [(node, one) for node, one in reports if not is_planned(one, problems, node)]
     for service in unserved:
         reports = list(_behind_outage(service, reports))
     reports.sort(key=lambda report: report[1]["severity"] != Severity.ERROR)
@@ -45,6 +47,19 @@ def ejection(of_peer: ProblemData, problems: Sequence[ProblemData]) -> ProblemDa
     subject = (of_peer["values"].get("peer"), of_peer.get("module"))
     found = (one for one in problems if NODE_FAILS_CLIENTS.matches(one) and one["values"]["is_out"])
     return next((one for one in found if (one["values"]["server"], one["module"]) == subject), None)
+
+
+def is_planned(problem: ProblemData, problems: Sequence[ProblemData], reporter: str = "") -> bool:
+    """Return whether a problem only says that a node does not serve during its turn in a rolling operation."""
+    if not any(kind.matches(problem) for kind in (PEER_CANNOT_SERVE, NODE_UNAVAILABLE, NO_LISTENER)):
+        return False
+    return has_turn(problem.get("values", {}).get("peer", reporter), problem.get("module", ""), problems)
+
+
+def has_turn(node: str, group: str, problems: Sequence[ProblemData]) -> bool:
+    """Return whether a rolling operation keeps the clients of `group` away from `node`."""
+    turns = (one["values"] for one in problems if ROLL_UNDER_WAY.matches(one))
+    return any(turn["server"] == node and group in turn["groups"] for turn in turns)
 
 
 def _behind_outage(service: Serving, reports: list[tuple[str, ProblemData]]) -> Iterator[tuple[str, ProblemData]]:

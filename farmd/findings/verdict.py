@@ -39,7 +39,7 @@ from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.fates import ServiceFate, fates, needed_voters
 from farmd.findings.finding import Finding, Severity
-from farmd.findings.problems import ejection, merged_problems
+from farmd.findings.problems import ejection, is_planned, merged_problems
 from farmd.findings.serving import Serving, is_about_rule, serving
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.storydata import StoryData, with_sentences
@@ -163,7 +163,7 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     is_complete = statuses.keys() >= set(nodes_to_ask(view))  # Else the word of its peers must stand for a node.
     problems = merged_problems(statuses, unserved if is_complete else ())
     errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
-    outages = [ejection(one, problems) or one for one in _of_all(statuses, _outages)]
+    outages = [ejection(one, problems) or one for one in _of_all(statuses, _outages) if not is_planned(one, problems)]
     risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
     warnings = [one for kind in RISK_WARNINGS for one in problems if kind.matches(one)]
     voters = needed_voters(view, statuses)

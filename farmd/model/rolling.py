@@ -10,6 +10,8 @@ ROLL_LEASE_S = 30
 """Longer than a sync agent needs to revert a release whose deployment has died."""
 DRAIN_S = 30
 """How long a node's requests get to end, unless somebody says otherwise."""
+START_S = 60
+"""The same for an application to pass its checks after a restart."""
 PROBE_S = 30.0
 """`run_checks` waits this long for one probe, whatever the check's own timeout."""
 

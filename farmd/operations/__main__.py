@@ -12,10 +12,13 @@ from pathlib import Path
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.base.phrases import paragraph
+from farmd.model.rolling import START_S
 from farmd.operations.clients import Clients
 from farmd.operations.members import remove_member
+from farmd.operations.module_roll import restart_in_turn
 from farmd.operations.progress import Progress, Steps, run
 from farmd.operations.record import as_line
+from farmd.operations.rolling import RollPace
 from farmd.operations.upgrade import upgrade_all
 
 
@@ -46,6 +49,8 @@ def _operation(given: argparse.Namespace) -> Steps[None]:
     cluster = Clients(given.socket)
     if given.operation == "upgrade":
         return upgrade_all(cluster, given.files)
+    if given.operation in ("restart", "stopstart"):
+        return restart_in_turn(cluster, given.module, RollPace(START_S, given.within, given.force), given.operation)
     return remove_member(cluster, given.node, force=given.force, alone=given.alone)
 
 
@@ -59,6 +64,10 @@ def _parser() -> argparse.ArgumentParser:
     remove.add_argument("--force", action="store_true")
     remove.add_argument("--alone", action="store_true")
     remove.add_argument("node")
+    restart = operations.add_parser("restart", aliases=["stopstart"])
+    restart.add_argument("--force", action="store_true")
+    restart.add_argument("--within", type=int, required=True)
+    restart.add_argument("module")
     return parser
 
 

@@ -19,6 +19,9 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut
 
 if TYPE_CHECKING:
+    from concurrent.futures import Future
+    from threading import Thread
+
     from farmd.client import Answer
 
 T = TypeVar("T")
@@ -146,8 +149,8 @@ def is_restarting(error: FarmError) -> bool:
     return isinstance(error, DaemonUnreachable | TimedOut)
 
 
-def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
-    """Return what `call` returns. While it runs, say now and then that the operation waits for `what`."""
+def in_thread(call: Callable[[], T]) -> tuple[Thread, Future[T]]:
+    """Start `call` in a thread for which Ctrl-C does not wait."""
     import threading
     from concurrent.futures import Future
 
@@ -159,8 +162,15 @@ def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
         except BaseException as error:
             result.set_exception(error)
 
-    began_s, worker = time.monotonic(), threading.Thread(target=work, daemon=True)  # Ctrl-C must not wait for it.
+    worker = threading.Thread(target=work, daemon=True)
     worker.start()
+    return worker, result
+
+
+def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
+    """Return what `call` returns. While it runs, say now and then that the operation waits for `what`."""
+    began_s = time.monotonic()
+    worker, result = in_thread(call)
     worker.join(_REMIND_S)
     while not result.done():
         yield _reminder(what, began_s, "")

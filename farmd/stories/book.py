@@ -60,6 +60,7 @@ _AWAITED: dict[str, str] = {
     EventType.SERVICE_LOST: EventType.SERVICE_BACK,
     EventType.SERVICE_SILENT: EventType.SERVICE_HEARD,
     ModuleEventType.TAKES_OVER: ModuleEventType.STATE,
+    ModuleEventType.ROLL_REQUESTED: ModuleEventType.ROLLED,
     **dict.fromkeys(
         (ModuleEventType.RESTART, ModuleEventType.STOPSTART, ModuleEventType.WAIT, ModuleEventType.SWAP_REQUESTED),
         ModuleEventType.STATE,

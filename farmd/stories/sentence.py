@@ -123,6 +123,7 @@ _COMMANDED = {
     ModuleEventType.SWAP_REQUESTED: "handed over to its other node",
     ModuleEventType.PRIM_REQUESTED: "made primary",
     ModuleEventType.TRIAL_REQUESTED: "tried on a clone of its replica",
+    ModuleEventType.ROLL_REQUESTED: "taken out of service for an update",
 }
 _GIVEN_UP = (ModuleEventType.STOP_REQUESTED, ModuleEventType.FORCESTOP_REQUESTED)
 _CLOCKS_MS = 100

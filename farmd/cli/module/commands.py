@@ -14,10 +14,20 @@ from farmd.cli.module.authoring import convert, edit, new, package, undo
 from farmd.cli.module.change import change
 from farmd.cli.module.install import PROMOTION_S, add, check, remove
 from farmd.cli.module_text import modules_table
-from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
+from farmd.cli.options import (
+    AcceptOption,
+    CheckTimeoutOption,
+    EmptyOption,
+    LastNodeOption,
+    WithinOption,
+    YesOption,
+    ask_before_first,
+    family,
+    promotion,
+)
 from farmd.cli.output import local_clock, note, say, say_json, table
 from farmd.cli.report.status import list_modules
-from farmd.cli.session import Session, verb
+from farmd.cli.session import ALL, Session, verb
 from farmd.config.module.values import BootPolicy
 from farmd.findings.catalogue.operations import (
     MODULE_TIMED_OUT,
@@ -30,9 +40,12 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
+from farmd.model.rolling import DRAIN_S, START_S
 from farmd.operations.module_condition import condition, require_started, start_failure
+from farmd.operations.module_roll import restart_in_turn, run_in_turn
 from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
+from farmd.operations.rolling import RollPace
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -96,19 +109,65 @@ def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> Non
         note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
 
 
-@verb(any_node=True)
-def restart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """Stop and start a module's application on this node. In mode farm new clients go to other nodes first."""
-    _command(session, module, "restart", "Ready", wait)
+@verb(any_node=True, in_turn=True)
+def restart(
+    session: Session,
+    module: ModuleArgument,
+    wait: WaitOption = START_S,
+    within: WithinOption = DRAIN_S,
+    force: LastNodeOption = False,
+) -> None:
+    """Stop and start a module's application on this node. In mode farm new clients go to other nodes first.
+
+    With --node all it goes node by node, and stops at the first failure. --wait is then for each node.
+    """
+    _restart(session, module, "restart", RollPace(wait, within, force))
 
 
-@verb(any_node=True)
-def stopstart(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+@verb(any_node=True, in_turn=True)
+def stopstart(
+    session: Session,
+    module: ModuleArgument,
+    wait: WaitOption = START_S,
+    within: WithinOption = DRAIN_S,
+    force: LastNodeOption = False,
+) -> None:
     """Stop a module on this node, then start it again.
 
     Unlike after `restart`, the module first waits for everything that it needs before a start.
     """
-    _command(session, module, "stopstart", "Ready", wait)
+    _restart(session, module, "stopstart", RollPace(wait, within, force))
+
+
+def _restart(session: Session, module: str, verb_: str, pace: RollPace) -> None:
+    if session.node != ALL:
+        _command(session, module, verb_, "Ready", pace.check_s)
+    elif pace.check_s:
+        session.follow(restart_in_turn(session, module, pace, verb_))
+    else:
+        wanted = {"stopstart": verb_ == "stopstart", "force": pace.force, "within_seconds": int(pace.drain_s)}
+        answer = session.on(None).client().restart_in_turn(module, **wanted)
+        session.show(answer, answer.data["text"])
+
+
+@verb()
+def roll(
+    session: Session,
+    module: ModuleArgument,
+    script: Annotated[str, typer.Argument(metavar="SCRIPT", help="The name of a file in the module's bin")],
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="[ARGUMENT]...", help="For the script")] = None,
+    restarts: Annotated[bool, typer.Option("--restart", help="Restart the module after the script")] = False,
+    within: WithinOption = DRAIN_S,
+    check_timeout: CheckTimeoutOption = START_S,
+    force: LastNodeOption = False,
+) -> None:
+    """Run one of a module's scripts node by node, as for an update.
+
+    Each node gives its clients to the others first, and gets them back when its checks pass. The first failure stops
+    the command. Nothing is undone.
+    """
+    pace = RollPace(check_timeout, within, force)
+    session.follow(run_in_turn(session, module, script, arguments or (), pace, restarts=restarts))
 
 
 @verb(any_node=True)
@@ -402,7 +461,7 @@ def log(
 
 module = family(
     "Applications that farmd starts, watches and restarts.",
-    *(show, start, stop, restart, stopstart, forcestop, pause, resume, boot, swap, prim),
+    *(show, start, stop, restart, roll, stopstart, forcestop, pause, resume, boot, swap, prim),
     *(state, waitstate, why, log, output, logs),
     *(add, new, edit, change, undo, check, convert, package, remove),
     list_modules,

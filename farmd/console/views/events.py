@@ -38,6 +38,7 @@ _ROUTINE = (
     "mirror.started",
     "module.adopted",
     "module.clients_woken",
+    "module.rolled",
     "module.routed",
     "module.share",
     "module.standby",

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs slow commands for the console: the removal of a node, and `farmctl doctor`."""
+"""Runs slow commands for the console: the removal of a node, a rolling restart, and `farmctl doctor`."""
 
 from __future__ import annotations
 
@@ -15,13 +15,16 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
-from farmd.findings.catalogue.api import NO_SUCH_MEMBER
+from farmd.findings.catalogue.api import NO_SUCH_MEMBER, WITHIN_OUT_OF_RANGE
+from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
+from farmd.model.rolling import DRAIN_S
 from farmd.operations.record import OperationRecord, steps_file
 
 _REMOVAL, _CHECKUP = "removal", "checkup"
+_RESTART = "restart"
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,15 @@ class RemoveBody:
 
     force: bool = False
     alone: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RestartBody:
+    """The options of `farmctl module restart --node all`."""
+
+    stopstart: bool = False
+    force: bool = False
+    within_seconds: int = DRAIN_S
 
 
 async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
@@ -48,6 +60,7 @@ class OperationRoutes(Controller):
             ApiRoute("/v1/errands/{errand}", "Errand", self._show),
             ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
             ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
+            ApiRoute("/v1/restarts/{module}", "Operation", self._restart, "POST", AccessRole.CONTROL),
         )
         self._config = config
         self._launcher = launcher
@@ -55,8 +68,8 @@ class OperationRoutes(Controller):
     async def _show(self, request: Request) -> Mapping[str, Any]:
         """The output and the steps so far of the last operation of this kind on this server."""
         name = str(request.path_params["errand"])
-        if name not in (_REMOVAL, _CHECKUP):
-            raise NO_SUCH_OPERATION.error(name=name, removal=_REMOVAL, checkup=_CHECKUP)
+        if name not in (_REMOVAL, _CHECKUP, _RESTART):
+            raise NO_SUCH_OPERATION.error(name=name, removal=_REMOVAL, checkup=_CHECKUP, restart=_RESTART)
         record = OperationRecord.read(self._output(name))
         return {"text": record.text, "steps": record.steps}
 
@@ -75,6 +88,18 @@ class OperationRoutes(Controller):
         words = ["remove", *options, "--", name]
         await begin(self._launcher, f"farm-{_REMOVAL}", self._config.api_socket, self._output(_REMOVAL), words)
         return Operation(accepted=True, text=f"{name} is being removed")
+
+    async def _restart(self, request: Request, body: RestartBody) -> Operation:
+        """Begin to restart a module on one node after the other."""
+        name = str(request.path_params["module"])
+        if name not in (known := [one.name for one in self._config.modules]):
+            raise NO_SUCH_MODULE.error(module=name, known=", ".join(known) or "none")
+        if body.within_seconds < 0:
+            raise WITHIN_OUT_OF_RANGE.error(within_s=body.within_seconds)
+        options = [f"--within={body.within_seconds}"] + ["--force"] * body.force
+        words = ["stopstart" if body.stopstart else "restart", *options, "--", name]
+        await begin(self._launcher, f"farm-{_RESTART}", self._config.api_socket, self._output(_RESTART), words)
+        return Operation(accepted=True, text=f"{name} restarts on one node after the other")
 
     def _output(self, name: str) -> Path:
         return self._config.state_dir / f"{name}.txt"

@@ -13,7 +13,7 @@ from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_ty
 from farmd import __version__
 from farmd.daemon.runtime.routes import ApiRoute, fields_of
 from farmd.findings.catalogue import kinds_by_code
-from farmd.model import answers, explanation, storydata
+from farmd.model import answers, explanation, rolling, storydata
 
 _ERROR = "Error"
 _PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
@@ -23,7 +23,7 @@ _PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
 def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     """The document for these paths. Shapes of answers are those of `farmd.model`."""
     schemas: dict[str, Any] = {}
-    shapes = vars(answers) | vars(explanation) | vars(storydata)
+    shapes = vars(answers) | vars(explanation) | vars(rolling) | vars(storydata)
     for kind in sorted({_ERROR, *(each.kind for each in paths if each.kind)}):
         shape = shapes.get(kind) or shapes.get(f"{kind}Data")
         schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)

@@ -27,6 +27,37 @@ class ChecksBody:
 
 
 @dataclass(frozen=True, slots=True)
+class RollBody:
+    """A rolling operation changes a `module`, or a shared `path`. `what` names it for people."""
+
+    what: str
+    module: str = ""
+    path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class StageBody:
+    """A `RollStage`. The node `keeps` the clients of some groups, and `cuts` the connections that are left."""
+
+    stage: str
+    turn: str = ""
+    keeps: list[str] | None = None
+    cuts: bool = False
+    share_percent: int = 0
+    """A canary's part of all clients."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptBody:
+    """A file in the module's `bin`. `dry_run`: only refuse what cannot be run."""
+
+    module: str
+    script: str
+    arguments: list[str] | None = None
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ResourceBody:
     """A script sets the state of a resource."""
 

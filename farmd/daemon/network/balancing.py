@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from math import ceil, inf
 from typing import Any
 
 from farmd.balancing.access_log import AccessLog
+from farmd.balancing.canary import TrialClients
 from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
 from farmd.balancing.tallies import NO_TALLIES, Window, symptoms_of
@@ -20,7 +21,7 @@ from farmd.cluster.engine.calls import ExchangeTraffic
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.eligibility import MET, unmet
-from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
@@ -79,7 +80,10 @@ class LoadBalancing(Controller):
         self._exchanged_s = -inf
         self._is_asked = False
         self._is_busy = False
+        self._is_stale = False
         self._restarted: set[int] = set()
+        self.trial: dict[int, TrialClients] = {}
+        """The groups that are measured for a canary, whether they are balanced or not."""
         for group in self._groups:
             eligibility.tolerate(group, TRAFFIC, True)
 
@@ -92,17 +96,37 @@ class LoadBalancing(Controller):
         elif kind == EventType.SERVICE_BACK:
             self._restarted |= {rule.group for rule in self._config.rules if rule.name == data["rule"]}
 
+    def measure(self, groups: Collection[int]) -> None:
+        """Begin a new `trial` of these groups. Without any, end it."""
+        self.trial = {group: TrialClients() for group in groups}
+        if groups and not self._groups:
+            self._is_stale = True
+            self.wake()
+
+    def forget(self, groups: Collection[int]) -> None:
+        """Give these groups their whole share: what is known of them was another release's."""
+        self._restarted.update(groups)
+
     async def run(self) -> None:
         """Take steps until cancelled."""
+        if not self._groups and not self.trial:
+            await self._woken.wait()
         with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
-            self._meter.sample(())  # What has gathered while no farmd ran is not one moment's.
+            self._is_stale = True
             await super().run()
 
     async def step(self) -> StepResult:
         """Sample, and compare with the peers if that is due."""
         now_s = boot_ns() / 1e9
-        samples = self._meter.sample(self._groups)
+        if self._is_stale:  # What has gathered while nobody took samples is not one moment's.
+            self._is_stale = False
+            self._meter.sample(())
+        samples = self._meter.sample({*self._groups, *self.trial})
         logged = self._take_logged(has_traffic=bool(samples))
+        for group, clients in self.trial.items():
+            clients.add(symptoms_of(samples.get(group), logged.get(group, Outcomes())))
+        if not self._groups:
+            return StepResult(again_s=None if self.trial else UNTIL_WOKEN)
         if self._has_moved or self._view is None:
             await self._read_view()
         if (view := self._view) is None:

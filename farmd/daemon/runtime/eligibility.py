@@ -29,16 +29,24 @@ class Eligibility(Controller):
         self._engine = engine
         self._conditions: dict[int, dict[str, Condition]] = {group.index: {} for group in config.groups}
         self._tolerated: dict[int, set[str]] = {group.index: set() for group in config.groups}
+        self._vouched: set[int] = set()
         self._subscribers: list[Callable[[], None]] = []
 
     def report(self, group: int, name: str, condition: Condition) -> None:
         """Set the condition `name` of a group. Report it as unknown in your constructor, or a restart lifts it."""
         before = self._conditions[group].get(name)
         self._conditions[group][name] = condition
+        if condition != MET:
+            self._vouched.discard(group)
         if before is None or before.state is not condition.state:
             for on_met in self._subscribers if self.are_met(group) else ():
                 on_met()
             self.wake()
+
+    def skip_hold_down(self, group: int) -> None:
+        """Let the group's clients return at once, if all of its conditions are met now."""
+        if self.are_met(group):
+            self._vouched.add(group)
 
     def tolerate(self, group: int, name: str, is_tolerated: bool) -> None:
         """Say whether this node stays a last resort for the group while the condition `name` is unmet."""
@@ -71,8 +79,9 @@ class Eligibility(Controller):
                 was_resort = group in report.last_resort
                 is_resort = self.is_last_resort(group, is_barred=said >= Unavailability.NOT_WELL and not was_resort)
                 if change := decide(self._conditions[group].values(), said, is_regraded=is_resort != was_resort):
+                    is_planned = change.is_planned or group in self._vouched
                     await self._engine.set_health(
-                        group, is_healthy=change.is_eligible, is_commanded=change.is_planned, is_last_resort=is_resort
+                        group, is_healthy=change.is_eligible, is_commanded=is_planned, is_last_resort=is_resort
                     )
 
     async def step(self) -> StepResult:

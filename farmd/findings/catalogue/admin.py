@@ -99,7 +99,11 @@ NO_OPENID_PROVIDER = refusal(
     raises=NotFound,
 )
 NO_SUCH_OPERATION = refusal(
-    "no-such-operation", "{name}", "there is no such errand", "Ask for {removal} or {checkup}", raises=NotFound
+    "no-such-operation",
+    "{name}",
+    "there is no such errand",
+    "Ask for {removal}, {restart} or {checkup}",
+    raises=NotFound,
 )
 CANNOT_REMOVE_ITSELF = refusal(
     "cannot-remove-itself",

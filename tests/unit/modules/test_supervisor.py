@@ -32,6 +32,7 @@ from farmd.host.systemd import UnitState
 from farmd.model.answers import DecisionData
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
+from farmd.modules.check_now import check_now
 from farmd.modules.checking import ModuleChecks
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.memory import ModuleMemory
@@ -105,6 +106,28 @@ async def rest(supervisor: ModuleSupervisor) -> None:
 async def end(supervisor: ModuleSupervisor) -> None:
     await rest(supervisor)
     supervisor.end()
+
+
+async def test_checks_on_demand_leave_out_only_what_a_person_has_stopped(units, make) -> None:
+    async def passing() -> list[tuple[str, bool]]:
+        await rest(supervisor)
+        return [(one["check"], one["passes"]) for one in await check_now([supervisor], 0)]
+
+    supervisor = make('services = ["nginx"]')
+    (name,) = (one.resource for one in supervisor.config.checks)
+    await supervisor.begin()
+    assert await passing() == [(name, True)]
+    supervisor.set_rolled(True)
+    units.running.clear()
+    for _ in range(4):
+        assert await passing() == [(name, False)], "nothing restarts it during its turn"
+    supervisor.set_rolled(False)
+    assert await passing() == [(name, True)]
+    supervisor.command("stop", "the disk is full")
+    assert await passing() == [(name, False)]
+    supervisor.command("stop")
+    assert await passing() == []
+    await end(supervisor)
 
 
 async def test_a_stop_that_the_end_of_farmd_cut_off_goes_on(

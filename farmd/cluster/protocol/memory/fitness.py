@@ -42,6 +42,7 @@ class Fitness:
         """`cause` now affects `count` rules of `group`; 0 or False: none.
 
         `is_commanded`: a person wants it, for example a restart. That makes no later hold-down longer.
+        A commanded end of NOT_WELL needs no hold-down at all: a rolling operation has just checked the node.
         """
         before = self._rules(group)
         self.there[group, cause] = count
@@ -49,6 +50,8 @@ class Fitness:
         if now > before:
             if not before and not is_commanded:
                 self._hold_down.failed(now_ns, group)
+            self._until_ns.pop(group, None)
+        elif now < before and is_commanded and cause is Unavailability.NOT_WELL:
             self._until_ns.pop(group, None)
         elif now < before:
             self._until_ns[group] = now_ns + self._hold_down.needed_ns(now_ns, group)

@@ -1,0 +1,347 @@
+# SPDX-License-Identifier: Apache-2.0
+"""This node's part in a rolling operation: a lease, which keeps its clients away while the operation renews it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from dataclasses import dataclass, field, replace
+
+from starlette.requests import Request
+
+from farmd.balancing.canary import judge_canary
+from farmd.balancing.tallies import Votes
+from farmd.base.clock import boot_id, boot_ns
+from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json, to_json
+from farmd.client import roll_path
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.requests import RollBody, ScriptBody, StageBody
+from farmd.daemon.network.balancing import LoadBalancing
+from farmd.daemon.network.remaining import RemainingConnections
+from farmd.daemon.policy.eligibility import MET, unmet
+from farmd.daemon.policy.health import shared_groups
+from farmd.daemon.policy.rolling import canary_percent, concerned, group_standing
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
+from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute, NoBody
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
+from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.findings.finding import Finding
+from farmd.model.answers import Operation
+from farmd.model.callers import AccessRole
+from farmd.model.events import ModuleEventType
+from farmd.model.rolling import ROLL_LEASE_S, CanaryData, RollData, RollStage
+from farmd.modules.supervisor import ModuleSupervisor
+
+_ROLL = "roll"
+"""The name of the condition, and of the limit of the weight."""
+_STEP_S = 0.5
+_PEERS_S = 2.0
+_LONGEST_TEXT = 200
+
+
+@dataclass(frozen=True, slots=True)
+class RollLease:
+    """What an operation holds on this node. Without an `ident`: nothing."""
+
+    ident: str = ""
+    boot: str = ""
+    until_ns: int = 0
+    what: str = ""
+    by: str = ""
+    concerned: tuple[str, ...] = ()
+    checked: tuple[str, ...] = ()
+    stage: RollStage = RollStage.SERVING
+    turn: str = ""
+    keeps: tuple[str, ...] = ()
+    percents: dict[str, int] = field(default_factory=dict)
+    """By group, how much of its weight a canary takes."""
+
+
+class RollingNode(Controller):
+    """Holds at most one lease, also across a restart of farmd. `farmd.operations.rolling` is the other end."""
+
+    name = "rolling"
+    tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        engine: EngineSupervisor,
+        eligibility: Eligibility,
+        weights: OwnWeights,
+        modules: ModuleManager,
+        balancing: LoadBalancing | None,
+        nodes: ClusterNodes,
+        emit: EmitEvent,
+    ) -> None:
+        super().__init__(emit)
+        control = AccessRole.CONTROL
+        self.routes = (
+            ApiRoute("/v1/rolls/{roll}", "Roll", self._begin, "PUT", control, is_command=False),
+            ApiRoute("/v1/rolls/{roll}", "Roll", self._get),
+            ApiRoute("/v1/rolls/{roll}/renew", "Operation", self._renew, "POST", control, is_command=False),
+            ApiRoute("/v1/rolls/{roll}/stage", "Operation", self._enter, "POST", control, is_command=False),
+            ApiRoute("/v1/rolls/{roll}/end", "Operation", self._end, "POST", control, is_command=False),
+            ApiRoute("/v1/rolls/{roll}/script", "Operation", self._start_script, "POST"),
+            ApiRoute("/v1/rolls/{roll}/measure", "Operation", self._measure, "POST", control, is_command=False),
+            ApiRoute("/v1/rolls/{roll}/votes", "CanaryVotes", self._votes),
+            ApiRoute("/v1/rolls/{roll}/canary", "Canary", self._judge),
+        )
+        self._config = config
+        self._engine = engine
+        self._eligibility = eligibility
+        self._weights = weights
+        self._modules = modules
+        self._balancing = balancing
+        self._nodes = nodes
+        self._remaining = RemainingConnections(config)
+        self._script: asyncio.Task[str] | None = None
+        self._withdrawn: set[int] = set()
+        self._file = StateFile(config.run_dir / "roll.json", RollLease(), _decode, _encode)
+        stored = self._file.read()
+        self._lease = stored if stored.boot == boot_id() else RollLease()
+        self._apply()
+
+    async def step(self) -> StepResult:
+        """Give up a lease that nobody renews, and end idle connections during a drain."""
+        lease = self._lease
+        if lease.ident and boot_ns() >= lease.until_ns and not self._script_runs():
+            if lease.until_ns:
+                self._emit("roll.lapsed", f"the {lease.what} by {lease.by} has gone silent, and is given up")
+            self._hold(RollLease())
+        elif lease.stage is RollStage.DRAINING and self._config.filters:
+            await asyncio.to_thread(self._remaining.end_idle, self._vacated(await self._snapshot()))
+        return StepResult(again_s=_STEP_S if self._lease.ident else None)
+
+    async def show(self) -> ControllerStatus:
+        """Say so if it is this node's turn."""
+        return ControllerStatus(findings=[] if self._lease.stage is RollStage.SERVING else [self._finding()])
+
+    # -- what follows from the lease --------------------------------------------------------------------------------
+
+    def _hold(self, lease: RollLease) -> None:
+        before = self._lease
+        if (before.stage is RollStage.OUT) != (lease.stage is RollStage.OUT):
+            self._note_turn(has_begun=lease.stage is RollStage.OUT)
+        if lease.ident != before.ident:
+            self._script = None
+            self._remaining = RemainingConnections(self._config)
+            if self._balancing is not None:
+                self._balancing.measure(())
+        self._lease = lease
+        self._file.try_write(lease)
+        self._apply()
+        self.wake()
+
+    def _apply(self) -> None:
+        lease = self._lease
+        before = self._withdrawn
+        is_away = lease.stage in (RollStage.DRAINING, RollStage.OUT)
+        self._withdrawn = {group for name, group in self._groups().items() if is_away and name not in lease.keeps}
+        for group in self._withdrawn:
+            self._eligibility.tolerate(group, _ROLL, lease.stage is RollStage.DRAINING)
+            self._eligibility.report(group, _ROLL, unmet(self._finding(), is_planned=True))
+        for group in before - self._withdrawn:
+            self._eligibility.report(group, _ROLL, MET)
+            self._eligibility.skip_hold_down(group)
+        for group in shared_groups(self._config):
+            self._weights.limit(group, _ROLL, self._limit(group))
+        for name, supervisor in self._modules.supervisors.items():
+            supervisor.set_rolled(lease.stage is RollStage.OUT and name in lease.concerned)
+
+    def _note_turn(self, *, has_begun: bool) -> None:
+        """Tell the stories that what happens now is planned, and the balancing that its past does not count."""
+        lease = self._lease
+        kind = ModuleEventType.ROLL_REQUESTED if has_begun else ModuleEventType.ROLLED
+        for name in lease.concerned:
+            if name in self._modules.supervisors and name not in self._config.single:
+                text = f"{name} {'has' if has_begun else 'has had'} its turn in the {lease.what}"
+                self._emit(kind, text, {"module": name, "by": lease.by})
+        if self._balancing is not None:
+            self._balancing.forget(self._groups().values())
+
+    def _groups(self) -> dict[str, int]:
+        config = self._config
+        used = sorted({rule.group for rule in config.rules}.intersection(shared_groups(config)))
+        return {name: group for group in used if (name := config.groups[group].name) in self._lease.concerned}
+
+    def _vacated(self, now: Snapshot) -> list[int]:
+        """Return the groups whose new clients are with other nodes."""
+        me = self._config.me.id
+        return [one for one in self._withdrawn if not now.report.bitmaps[one].own and not now.serves(me, one)]
+
+    def _limit(self, group: int) -> WeightLimit:
+        return WeightLimit(self._lease.percents.get(self._config.groups[group].name, 100), "it is a canary")
+
+    def _weight(self, now: Snapshot, group: int) -> int:
+        return now.report.view.weights[group][self._config.me.id] if now.report.view else 0
+
+    def _ceiling(self, now: Snapshot, group: int) -> int:
+        return self._weights.ceiling(group, self._weight(now, group))
+
+    def _finding(self) -> Finding:
+        lease = self._lease
+        return found.ROLL_UNDER_WAY(
+            what=lease.what,
+            by=lease.by,
+            turn=lease.turn,
+            server=self._config.me.name,
+            groups=[self._config.groups[group].name for group in sorted(self._withdrawn)],
+            is_draining=lease.stage is RollStage.DRAINING,
+            is_out=lease.stage is RollStage.OUT,
+            is_canary=lease.stage is RollStage.CANARY,
+            lease_s=ROLL_LEASE_S,
+        )
+
+    def _script_runs(self) -> bool:
+        return self._script is not None and not self._script.done()
+
+    async def _snapshot(self) -> Snapshot:
+        return Snapshot(self._config, await self._engine.report())
+
+    # -- the API ----------------------------------------------------------------------------------------------------
+
+    def _held(self, request: Request) -> RollLease:
+        if request.path_params["roll"] != self._lease.ident or not self._lease.until_ns:
+            raise found.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
+        return self._lease
+
+    async def _begin(self, request: Request, body: RollBody) -> RollData:
+        """Take the lease, unless another operation has it."""
+        ident = str(request.path_params["roll"])
+        if (other := self._lease).ident not in ("", ident):
+            raise found.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
+        names = concerned(self._config, body.module, body.path)
+        supervisors = self._modules.supervisors
+        # New files may break a neighbour, too. One that fails already must not stand in the way.
+        neighbours = {name for name in self._modules.serving_shared_files() if body.path and supervisors[name].serving}
+        checked = tuple(name for name in supervisors if name in names | neighbours)
+        what = body.what[:_LONGEST_TEXT]
+        by = request.state.caller.name
+        self._hold(RollLease(ident, boot_id(), _deadline_ns(), what, by, tuple(sorted(names)), checked))
+        return await self._get(request)
+
+    async def _get(self, request: Request) -> RollData:
+        """This node's clients, connections and script."""
+        now = await self._snapshot()
+        lease = self._held(request)
+        groups = self._groups().values()
+        connections: int | None = 0
+        if lease.stage is RollStage.DRAINING and (vacated := self._vacated(now)):
+            connections = await asyncio.to_thread(self._remaining.count, vacated) if self._config.filters else None
+        return RollData(
+            groups=[group_standing(now, group) for group in groups],
+            modules=list(lease.checked),
+            is_drained=now.report.view is not None and self._config.me.id in now.report.view.drained,
+            is_primary=any(one.config.pair and one.machine.runs for one in self._modules.supervisors.values()),
+            is_weighed=all(self._weight(now, one) <= self._limit(one).of(self._ceiling(now, one)) for one in groups),
+            connections=connections,
+            script_runs=self._script_runs(),
+            script_failure=self._script.result() if self._script is not None and self._script.done() else None,
+        )
+
+    async def _renew(self, request: Request, body: NoBody) -> Operation:
+        """Keep the lease."""
+        self._hold(replace(self._held(request), until_ns=_deadline_ns()))
+        return Operation(accepted=True, text=f"the lease lasts for {ROLL_LEASE_S} s")
+
+    async def _enter(self, request: Request, body: StageBody) -> Operation:
+        """Give this node's clients away, or take them back."""
+        if body.stage not in tuple(RollStage):
+            raise found.NO_SUCH_ROLL_STAGE.error(stage=repr(body.stage), known=RollStage)
+        if not 0 <= (share := body.share_percent) < 100:
+            raise OUT_OF_RANGE.error(name="share_percent", text=share, span="whole number from 0 to 99")
+        now = await self._snapshot()
+        groups = self._groups() if share else {}
+        lease = replace(
+            self._held(request),
+            stage=RollStage(body.stage),
+            turn=body.turn[:_LONGEST_TEXT],
+            keeps=tuple(map(str, body.keeps or ())),
+            percents={name: canary_percent(now, one, self._ceiling(now, one), share) for name, one in groups.items()},
+        )
+        self._hold(lease)
+        await self._eligibility.flush(now.report, *self._groups().values())
+        if body.cuts:
+            await asyncio.to_thread(self._remaining.end_all, self._vacated(now))
+        return Operation(accepted=True, text=f"{self._config.me.name} is in the stage {body.stage}")
+
+    async def _end(self, request: Request, body: NoBody) -> Operation:
+        """Give the lease back. A script that still runs keeps the clients away until it ends."""
+        lease = self._held(request)
+        self._hold(replace(lease, until_ns=0) if self._script_runs() else RollLease())
+        return Operation(accepted=True, text=f"the {lease.what} is over")
+
+    async def _start_script(self, request: Request, body: ScriptBody) -> Operation:
+        """Start one of a module's own scripts, once for each lease."""
+        await self._modules.module(body.module)  # It raises if there is none.
+        self._held(request)
+        supervisor = self._modules.supervisors[body.module]
+        if supervisor.config.has_one_owner:
+            raise found.ROLL_NEEDS_ALL_NODES.error(module=body.module)
+        folder = supervisor.config.scripts
+        if not await asyncio.to_thread(_is_script, supervisor, body.script):
+            raise found.NO_SUCH_SCRIPT.error(script=repr(body.script), folder=folder, me=self._config.me.name)
+        if body.dry_run:
+            return Operation(accepted=True, text=f"{body.module} is about to run its script {body.script}")
+        if self._script is None:
+            self._script = asyncio.create_task(_run(supervisor, body), name=f"script of {body.module}")
+        return Operation(accepted=True, text=f"{body.module} runs its script {body.script}")
+
+    async def _measure(self, request: Request, body: NoBody) -> Operation:
+        """Begin to count what this node's clients get."""
+        self._held(request)
+        if self._balancing is None:
+            raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
+        self._balancing.measure(self._groups().values())
+        return Operation(accepted=True, text="the traffic is measured")
+
+    async def _votes(self, request: Request) -> dict[str, list[Votes]]:
+        """By group and symptom: how many clients have had it, of how many."""
+        self._held(request)
+        if self._balancing is None or not self._balancing.trial:
+            raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
+        return {self._config.groups[group].name: one.votes() for group, one in self._balancing.trial.items()}
+
+    async def _judge(self, request: Request) -> CanaryData:
+        """Compare this node with those that answer. They count later, so a fault of all is not the canary's."""
+        own = await self._votes(request)
+        answers = await self._nodes.call_all("GET", f"{roll_path(self._lease.ident)}/votes", within_s=_PEERS_S)
+        said = (one.data for node in self._nodes.others if not isinstance(one := answers[node], FarmError))
+        return judge_canary(own, [{name: [Votes(*each) for each in one[name]] for name in one} for one in said])
+
+
+def _is_script(supervisor: ModuleSupervisor, name: str) -> bool:
+    path = supervisor.config.scripts / name
+    return "/" not in name and os.path.isfile(path) and os.access(path, os.X_OK)
+
+
+async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
+    """Return how the script has failed. It runs outside the application's control group, so it may restart that."""
+    arguments = list(map(str, body.arguments or ()))
+    try:
+        return (await supervisor.hook_scripts.run(body.script, arguments, supervisor.config.guard.script_s)).failure
+    except (FarmError, OSError, RuntimeError, ValueError) as error:
+        return f"{body.script} cannot be run: {error}"
+
+
+def _deadline_ns() -> int:
+    return boot_ns() + ROLL_LEASE_S * 10**9
+
+
+def _decode(text: str) -> RollLease:
+    lease: RollLease = from_json(RollLease, json.loads(text))
+    return lease
+
+
+def _encode(lease: RollLease) -> str:
+    return json.dumps(to_json(lease))

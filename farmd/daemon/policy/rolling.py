@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a rolling operation concerns on this node, and whether the node can do without its clients. Pure."""
+
+from __future__ import annotations
+
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import CheckKind
+from farmd.daemon.policy.health import shared_groups
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.model.nodes import NodeId
+from farmd.model.rolling import RollGroup
+from farmd.model.unavailability import Unavailability
+
+
+def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
+    """Return the names of the modules and groups whose clients feel a change of `module`, or of the shared `path`."""
+    owners = {one.name for one in config.modules if one.name == module or path in (each.path for each in one.shared)}
+    shared = {config.groups[group].name for group in shared_groups(config)}
+    if path and not owners & shared:  # Any of them may serve these files.
+        return owners | shared | {one.name for one in config.modules if not one.has_one_owner}
+    return owners | {
+        one.name
+        for one in config.modules
+        if any(check.kind is CheckKind.MODULE and check.target in owners - config.single for check in one.checks)
+    }
+
+
+def group_standing(now: Snapshot, group: int) -> RollGroup:
+    """Return how this node stands in a group."""
+    me = now.config.me.id
+    others = [node.id for node in now.config.nodes if node.id != me]
+    return RollGroup(
+        name=now.config.groups[group].name,
+        serves=bool(now.report.bitmaps[group].own),
+        is_well=_is_well(now, me, group),
+        has_peers=any(now.config.weights[group].get(node) for node in others),
+        has_relief=any(_relieves(now, node, group) for node in others),
+    )
+
+
+def canary_percent(now: Snapshot, group: int, ceiling: int, share_percent: int) -> int:
+    """Return how much of its weight `ceiling` gives this node `share_percent` of the group's clients."""
+    view = now.report.view
+    others = sum(view.weight(group, node) for node in view.members - {now.config.me.id}) if view else 0
+    return max(1, round(100 * others * share_percent / (100 - share_percent) / max(ceiling, 1)))
+
+
+def _is_well(now: Snapshot, node: NodeId, group: int) -> bool:
+    """A node that serves without some listener is as good as any: the others lack one, too."""
+    worst = Unavailability.NO_LISTENER if now.serves(node, group) else Unavailability.RECOVERING
+    return now.report.unavailability(node, group) <= worst
+
+
+def _relieves(now: Snapshot, node: NodeId, group: int) -> bool:
+    view = now.report.view
+    if view is None or node not in view.members - view.drained - view.lacking:
+        return False
+    return bool(view.weights[group][node]) and _is_well(now, node, group)

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Restarts a module, or runs one of its scripts, on one node after the other."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import NotFound
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
+from farmd.findings.catalogue.rolling import ROLL_SCRIPT_FAILED
+from farmd.findings.finding import reworded
+from farmd.operations.clients import Clients
+from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.progress import Progress, Steps, done, wait
+from farmd.operations.roll_leases import NodeGone
+from farmd.operations.rolling import Roll, RollPace
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ModuleData
+
+
+def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:
+    """Give `restart` or `stopstart` to each node where the module is started. Each node's answer is a result."""
+    with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
+        before = _where(roll, module)
+        started = [node for node, one in before.items() if one["wanted"]]
+        if not started:
+            raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
+        for node in (node for node in before if node not in started):
+            yield Progress("skipped", f"{module} is stopped on {node}, and stays so", node, kind="warning")
+
+        def take_turn(node: str) -> Steps[None]:
+            restart = _restart(roll, node, module, verb, pace.check_s)
+            # An older farmd gives its new clients away by itself, but does not wait for its requests.
+            yield from restart if node in roll.leases.older else roll.around(node, restart)
+
+        finished = yield from roll.each(sorted(started, key=lambda node: before[node]["serving"]), take_turn)
+    yield Progress("done", f"{module} was restarted on {listed(finished)}", outcome="done")
+
+
+def run_in_turn(
+    cluster: Clients, module: str, script: str, arguments: Sequence[str], pace: RollPace, *, restarts: bool
+) -> Steps[None]:
+    """Run a script of the module on each node. `restarts`: then restart the module where it is started."""
+    wanted = {"module": module, "script": script, "arguments": list(arguments)}
+    with Roll(cluster, f"run of {module}'s {script}", pace, module=module) as roll:
+        roll.refuse_older()
+        before = _where(roll, module)
+        for node in before:
+            with suppress(NodeGone):
+                roll.leases.steer(node, "script", dry_run=True, **wanted)
+
+        def run(node: str) -> Steps[None]:
+            yield Progress("script", f"{node}: runs {script}", node)
+            roll.leases.steer(node, "script", **wanted)
+            # farmd ends a script that takes too long.
+            yield from wait(lambda: not roll.leases.state(node)["script_runs"], inf, what=script, ignores=())
+            if (failure := roll.leases.state(node)["script_failure"]) != "":
+                cause = printable(failure or f"farmd has restarted while {script} ran, so its result is unknown")
+                raise ROLL_SCRIPT_FAILED.error(module=module, node=node, cause=cause)
+            if restarts and before[node]["wanted"]:
+                yield from _restart(roll, node, module, "restart", pace.check_s, is_result=False)
+
+        finished = yield from roll.each(list(before), lambda node: roll.around(node, run(node)))
+    yield done(f"{script} has run on {listed(finished)}", roll.leases.me)
+
+
+def _where(roll: Roll, module: str) -> dict[str, ModuleData]:
+    """Return the module on each node that has it. Raises NotFound if none has."""
+    found = {}
+    missing = None
+    for node in (*roll.nodes, *roll.leases.older):
+        try:
+            found[node] = roll.leases.ask(node, lambda it: it.module(module)).data
+        except NodeGone:
+            roll.leases.away.append(node)
+        except NotFound as error:
+            missing = error
+    if missing is not None and not found:
+        raise missing
+    return found
+
+
+def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
+    def read() -> ModuleData:
+        return roll.leases.ask(node, lambda it: it.module(module)).data
+
+    answer = roll.leases.ask(node, lambda it: it.order_module(module, verb))
+    data = read()
+
+    def is_settled() -> bool:
+        nonlocal data
+        data = read()
+        return data["readiness"] == "Ready" or bool(start_failure(data))
+
+    place = f"module {module} on {node}"
+    if not (yield from wait(is_settled, within_s, what=place, ignores=())):
+        cause = data["waits_for"] or next((one["text"] for one in data["checks"] if one["state"] != "up"), "")
+        late = MODULE_TIMED_OUT.error(
+            module=module,
+            state=data["state"],
+            readiness=data["readiness"],
+            within_s=within_s,
+            waits_for=printable(cause),
+        )
+        raise reworded(late, subject=place)
+    if cause := start_failure(data):
+        raise reworded(MODULE_DID_NOT_START.error(module=module, cause=cause), subject=place)
+    text = f"{node}: {condition(data)}"
+    yield Progress(verb, text, node, kind="result", answer=answer.raw) if is_result else Progress(verb, text, node)

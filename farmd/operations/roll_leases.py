@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The leases that a rolling operation holds on all nodes, and its calls to nodes that may die meanwhile."""
+
+from __future__ import annotations
+
+import secrets
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.findings.catalogue.rolling import ROLL_LAPSED
+from farmd.findings.verdict import nodes_to_ask
+from farmd.model.nodes import MemberState, Role
+from farmd.model.rolling import ROLL_LEASE_S, RollData
+from farmd.operations.clients import Clients
+from farmd.operations.progress import in_thread, is_restarting, retry
+
+if TYPE_CHECKING:
+    from farmd.client import Answer, Client
+    from farmd.model.answers import FarmStatus
+
+T = TypeVar("T")
+
+_RENEW_S = ROLL_LEASE_S / 6
+_RESTART_S = 20.0
+_AGAIN_S = 0.3
+_DOUBT_S = 1.0
+"""After each such time without an answer, the operation looks whether the node is still in the cluster."""
+
+
+class NodeGone(Exception):
+    """The node has dropped out of the cluster, or has been restarted."""
+
+
+class RollLeases:
+    """Takes, renews and ends the leases of one operation."""
+
+    def __init__(self, cluster: Clients) -> None:
+        self._cluster = cluster.on(None)
+        self._ended: dict[str, threading.Event] = {}
+        self.ident = secrets.token_hex(8)
+        self.me = ""
+        self.held: dict[str, RollData] = {}
+        """How each node stood at the start."""
+        self.away: list[str] = []
+        self.older: list[str] = []
+        """The nodes whose release knows no such leases."""
+
+    def take(self, what: str, module: str, path: str) -> None:
+        """Take the leases in the order of the names, so that of two operations one gets them all."""
+        status = self._cluster.client().status()
+        self.me = status.node
+        present = _present(status.data)
+        for node in sorted(one["name"] for one in status.data["members"] if one["role"] == Role.NODE):
+            try:
+                if node not in present:
+                    raise NodeGone
+                self._ended[node] = threading.Event()  # Before the call, which Ctrl-C may cut short.
+                self.held[node] = self.ask(
+                    node, lambda it: it.begin_roll(self.ident, what, module=module, path=path)
+                ).data
+                threading.Thread(target=self._renew, args=(node,), daemon=True).start()
+            except NodeGone:
+                self.away.append(node)
+            except NotFound:
+                self.older.append(node)
+
+    def end(self) -> None:
+        """Give all leases back. Those of nodes that do not answer lapse."""
+        for ended in self._ended.values():
+            ended.set()
+        for node in reversed(self._ended):
+            with suppress(FarmError):
+                self._client(node).steer_roll(self.ident, "end")
+
+    def state(self, node: str) -> RollData:
+        """Return how a node stands now."""
+        return self.ask(node, lambda it: it.roll(self.ident)).data
+
+    def steer(self, node: str, command: str, **wanted: Any) -> None:
+        """See `Client.steer_roll`."""
+        self.ask(node, lambda it: it.steer_roll(self.ident, command, **wanted))
+
+    def ask(self, node: str, call: Callable[[Client], Answer[T]]) -> Answer[T]:
+        """Make a call, and repeat it while a farmd restarts. Raises NodeGone."""
+
+        def attempt() -> Answer[T]:
+            worker, result = in_thread(lambda: call(self._client(node)))
+            while True:
+                worker.join(_DOUBT_S)
+                if result.done() and result.exception() is None:
+                    return result.result()
+                if node not in _present(self._client(self.me).status().data):
+                    raise NodeGone
+                if result.done():
+                    return result.result()
+
+        try:
+            return retry(attempt, _RESTART_S, lambda one: is_restarting(one) or isinstance(one, PeerError), _AGAIN_S)
+        except FarmError as error:
+            if ROLL_LAPSED.matches(error) and node != self.me and self.me in self.held:
+                self.state(self.me)  # If this lease has lapsed, too, the operation itself has stood still.
+                raise NodeGone from error
+            raise
+
+    def _client(self, node: str) -> Client:
+        return self._cluster.on(None if node == self.me else node).client()
+
+    def _renew(self, node: str) -> None:
+        while not self._ended[node].wait(_RENEW_S):
+            with suppress(FarmError):  # The operation notices a lapse at its next call.
+                self._client(node).steer_roll(self.ident, "renew")
+
+
+def _present(status: FarmStatus) -> set[str]:
+    """Return the answering node, and the members of the view whose farmd runs."""
+    members = status["members"]
+    outside = {one["name"] for one in members if one["state"] in (MemberState.JOINING, MemberState.UNFIT)}
+    return set(nodes_to_ask(status)) - outside | {one["name"] for one in members if one["self"]}

@@ -1,0 +1,226 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Restarts and deployments on made-up nodes, which note what is done to them while they have clients."""
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from farmd.base.errors import NotFound, PeerError
+from farmd.client import Answer
+from farmd.findings.catalogue import rolling as found
+from farmd.operations.clients import Clients
+from farmd.operations.deploy import Canary, DeployTarget, deploy, find_target
+from farmd.operations.module_roll import restart_in_turn
+from farmd.operations.progress import Progress, run
+from farmd.operations.rolling import RollPace
+from tests.raising import raises_kind
+
+CLUSTER = Clients(Path())
+PACE = RollPace(0, 0)
+
+
+def answer(**data):
+    return Answer(data, "a", "", (), {"data": data})
+
+
+class Node:
+    lease = ""
+    stage = "serving"
+    keeps = ()
+    files = "old"
+    fails_with = ""
+    state = "up"
+    is_old = False
+    is_primary = False
+
+    def __init__(self, name, site):
+        self.name = name
+        self.site = site
+
+    def is_well(self):
+        is_in = self.stage in ("serving", "canary") or bool(self.keeps)
+        return self.state == "up" and is_in and self.files != self.fails_with
+
+    def status(self):
+        common = {"role": "node", "groups": []}
+        return answer(
+            members=[{"name": it.name, "state": it.state, "self": it is self} | common for it in self.site.all]
+        )
+
+    def begin_roll(self, roll, *_, **__):
+        if self.is_old:
+            raise NotFound("", "", "")
+        if self.lease:
+            raise found.ROLL_BUSY.error()
+        self.lease = roll
+        return self.roll(roll)
+
+    def roll(self, _):
+        if self.state != "up":
+            raise PeerError("", "", "")
+        has_relief = any(one.is_well() for one in self.site.all if one is not self)
+        group = {"name": "web", "serves": self.is_well() or not has_relief, "is_well": self.is_well()}
+        groups = [group | {"has_peers": len(self.site.all) > 1, "has_relief": has_relief}]
+        return answer(
+            groups=groups, modules=[], is_drained=False, is_primary=self.is_primary, is_weighed=True, connections=0
+        )
+
+    def steer_roll(self, roll, command, stage="serving", keeps=(), **_):
+        if roll == self.lease and command in ("stage", "end"):
+            self.stage = stage
+            self.keeps = keeps
+            self.lease = roll if command == "stage" else ""
+
+    def run_checks(self, modules):
+        return answer(
+            checks=[{"module": "web", "check": "http.1", "passes": self.files != self.fails_with, "said": "500"}]
+        )
+
+    def canary(self, _):
+        return answer(failure="its clients got errors")
+
+    def module(self, name):
+        well = {"state": "UP", "readiness": "Ready", "trouble": "", "waits_for": "", "checks": []}
+        return answer(name=name, wanted=True, serving=self.is_well(), **well)
+
+    def order_module(self, *_):
+        self.change("restarted")
+        return answer(accepted=True, text="web restarts")
+
+    def change(self, files):
+        self.site.log.append(f"{self.name} {files}" + " with clients" * self.is_well())
+        self.files = files
+
+
+class Site(AbstractContextManager):
+    """The nodes, and the staged release."""
+
+    nodes = "abc"
+
+    def __init__(self):
+        self.all = [Node(name, self) for name in self.nodes]
+        self.log = []
+
+    def __getitem__(self, name):
+        return self.all[self.nodes.index(name)]
+
+    def __exit__(self, *_):
+        assert self["a"].lease, "the release must end before the clients return"
+
+    def prepare(self):
+        yield Progress("prepared", "")
+        return True
+
+    def switch(self, node, files="new"):
+        self[node].change(files)
+        yield Progress(files, "", node)
+        return True
+
+    def revert(self, node):
+        return self.switch(node, "old")
+
+    def commit(self):
+        self.log.append("commit")
+        yield Progress("done", "")
+
+
+@pytest.fixture
+def site(monkeypatch):
+    site = Site()
+    monkeypatch.setattr(Clients, "client", lambda it: site[it.node or "a"])
+    monkeypatch.setattr("farmd.operations.deploy.StagedRelease", lambda *_, **__: site)
+    monkeypatch.setattr("farmd.operations.deploy._RELOAD_S", 0)
+    monkeypatch.setattr("farmd.operations.rolling._MOVE_S", 0)
+    yield site
+    assert {one.lease for one in site.all} <= {"", "another"}
+
+
+def deployment(pace=PACE, canary=None):
+    return deploy(CLUSTER, "/build", DeployTarget("/www", "/www"), pace, canary)
+
+
+def test_each_node_switches_without_clients_and_a_primary_last(site):
+    site["b"].is_primary = True
+    run(deployment())
+    assert site.log == ["c new", "a new", "b new", "commit"]
+
+
+def test_a_failure_on_the_second_node_takes_both_back(site):
+    site["c"].fails_with = "new"
+    with raises_kind(found.ROLL_CHECK_FAILED, node="c", said="500"):
+        run(deployment())
+    assert site.log == ["b new", "c new", "c old", "b old"]
+
+
+def test_ctrl_c_takes_the_nodes_back(site):
+    def interrupt(progress):
+        if (progress.step, progress.node) == ("drain", "c"):
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        run(deployment(), interrupt)
+    assert site.log == ["b new", "b old"]
+
+
+def test_a_failed_canary_goes_back(site):
+    with raises_kind(found.CANARY_FAILED, node="b"):
+        run(deployment(canary=Canary(5, 60)))
+    assert site.log == ["b new", "b old"]
+
+
+def test_a_site_that_fails_everywhere_can_be_mended(site):
+    for node in site.all:
+        node.fails_with = "old"
+    run(deployment())
+    assert site.log == ["b new", "c new", "a new", "commit"]
+
+
+def test_nodes_that_die_are_skipped_and_the_last_takes_a_proven_release(site):
+    def cut_power(progress):
+        if progress.node == "c":
+            site["b"].state = site["c"].state = "failed"
+
+    run(deployment(), cut_power)
+    assert site.log == ["b new", "a new with clients", "commit"]
+
+
+def test_the_last_living_node_needs_force_and_an_only_node_does_not(site):
+    site["b"].state = site["c"].state = "failed"
+    with raises_kind(found.ROLL_LAST_NODE, node="a"):
+        run(deployment())
+    run(deployment(RollPace(0, 0, force=True)))
+    del site.all[1:]
+    run(deployment())
+    assert site.log == ["a new with clients", "commit"] * 2
+
+
+def test_two_operations_exclude_each_other(site):
+    site["b"].lease = "another"
+    with raises_kind(found.ROLL_BUSY):
+        run(restart_in_turn(CLUSTER, "web", PACE))
+    assert site.log == []
+
+
+def test_an_older_node_is_restarted_in_its_turn_but_gets_no_deployment(site):
+    site["b"].is_old = True
+    with raises_kind(found.ROLL_PEER_TOO_OLD, nodes=["b"]):
+        run(deployment())
+    answers = [one.answer["data"] for one in restart_in_turn(CLUSTER, "web", PACE) if one.answer]
+    assert site.log == ["c restarted", "a restarted", "b restarted with clients"]
+    assert answers == [{"accepted": True, "text": "web restarts"}] * 3
+
+
+def test_one_site_does_not_replace_all_sites_by_default(tmp_path):
+    for name in ("www/shop", "www/blog", "build/shop/images", "build/blog"):
+        (tmp_path / name).mkdir(parents=True)
+    www = str(tmp_path / "www")
+    paths = answer(paths=[{"directory": www, "path": "www", "is_certbots": False}])
+    cluster = SimpleNamespace(client=lambda: SimpleNamespace(sync=lambda: paths))
+    assert find_target(cluster, str(tmp_path / "build"), None) == DeployTarget(www, "www")
+    assert find_target(cluster, "", f"{www}/shop") == DeployTarget(f"{www}/shop", "www")
+    with raises_kind(found.DEPLOY_TARGET_NEEDED):
+        find_target(cluster, str(tmp_path / "build/shop"), None)
+    with raises_kind(found.DEPLOY_TARGET_UNSHARED):
+        find_target(cluster, "", f"{www}2")
