@@ -129,6 +129,7 @@ class _Rollout:
         self._switched.append(node)
         if not (yield from self._release.switch(node)):
             raise NodeGone
+        yield Progress("switch", f"{node}: has switched to the release", node)
         time.sleep(_RELOAD_S)
         if checks := (yield from self._roll.check(node)):
             yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
@@ -185,6 +186,7 @@ class _Rollout:
                 if node != self._out:
                     yield from self._roll.take_out(node, is_harmless=True, drain_s=min(self._pace.drain_s, _BACK_S))
                 if (yield from self._release.revert(node)):
+                    yield Progress("revert", f"{node}: has its old files again", node)
                     time.sleep(_RELOAD_S)
                     yield from self._roll.check(node, min(self._pace.check_s, _BACK_S))
                     yield from self._roll.give_back(node)
