@@ -12,7 +12,9 @@ import typer
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
+from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
 from farmd.model.rolling import DRAIN_S
+from farmd.operations import deploy as operation
 from farmd.operations.rolling import RollPace
 from farmd.operations.sync import sync
 
@@ -20,7 +22,7 @@ from farmd.operations.sync import sync
 @verb()
 def deploy(
     session: Session,
-    directory: Annotated[Path, typer.Argument(metavar="DIR", exists=True, file_okay=False, help="The new files")],
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The new files")],
     to: Annotated[
         str | None, typer.Option("--to", metavar="PATH", help="What DIR replaces: a shared path, or a directory in one")
     ] = None,
@@ -46,9 +48,9 @@ def deploy(
     Each node gives its clients to the others, switches, reloads, and gets them back when its checks pass. After a
     failure or Ctrl-C all nodes have the old files again.
     """
-    from farmd.operations import deploy as operation
-
     source = os.path.realpath(directory)
+    if not os.path.isdir(source):
+        raise DEPLOY_SOURCE_MISSING.error(source=directory)
     target = operation.find_target(session, source, os.path.abspath(to) if to else None)
     if dry_run:
         session.follow(sync(session, "compare", [target.directory], source=source))

@@ -10,9 +10,8 @@ from farmd.base.phrases import some_of, with_node_name
 from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS
 from farmd.findings.catalogue.health import NODE_UNAVAILABLE, SERVICE_STOPPED
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
-from farmd.findings.catalogue.rolling import ROLL_UNDER_WAY
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
-from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE
+from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
 from farmd.findings.finding import Severity
 from farmd.findings.serving import Serving
 

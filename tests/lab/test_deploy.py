@@ -14,6 +14,11 @@ from farmd.client import Client
 from farmd.lab import netns
 from farmd.lab.crowd import Crowd, VisitPattern, add_addresses
 from farmd.lab.plan import VIP
+from farmd.operations import deploy as operation
+from farmd.operations.clients import Clients
+from farmd.operations.progress import run
+from farmd.operations.record import OperationRecord
+from farmd.operations.rolling import RollPace
 from tests.lab.test_sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -35,7 +40,7 @@ http = "http://{VIP}:{PORT}/health"
 SHARED = """
 [[shared]]
 path = "www"
-reload_command = 'kill -HUP $(cat "$FARMD_PATH/../web.pid")'
+reload_command = 'cd "$FARMD_PATH/.."; cp www/shop/bad-setting . || rm -f bad-setting; kill -HUP $(cat web.pid)'
 """
 START = f"""
 cat > web.conf <<END
@@ -47,6 +52,7 @@ http {{
         listen {PORT};
         root www/shop;
         if (-e $PWD/www/shop/broken) {{ return 500; }}
+        if (-e $PWD/bad-setting) {{ return 500; }}
         location /health {{ return 200; }}
         location /page {{ try_files /page =500; }}
         location /download {{ limit_rate 10k; }}
@@ -179,12 +185,44 @@ def sync_refuses_a_source_that_fails(farm, _):
     must(farm, "node1", "sync", "discard")
 
 
+def sync_goes_back_if_checks_fail_after_the_reload(farm, _):
+    (home(farm, "node1") / "www/shop/bad-setting").touch()
+    assert failure(farm, "sync")["finding"] == "sync-undone"
+    assert not (home(farm, "node2") / "www/shop/bad-setting").exists()
+    must(farm, "node1", "sync", "discard")
+
+
 def a_deployment_mends_a_site_that_fails_everywhere(farm, build):
     for node in NODES:
         (home(farm, node) / "www/shop/broken").touch()
     farm.wait("all fail", lambda: not any(farm.lab.api(node).module("web").data["serving"] for node in NODES))
     (build / "mended").touch()
     must(farm, "node1", *deploy(farm, build), "--accept", "overwrite")
+
+
+def farmd_runs_the_restart_as_for_the_console(farm, _):
+    with nobody_fails(farm):
+        must(farm, "node1", "module", "restart", "web", "--node", "all", "--no-wait")
+        output = home(farm, "node1") / "state/restart.txt"
+        farm.wait("it has ended", lambda: OperationRecord.read(output).end is not None, seconds=90)
+    assert OperationRecord.read(output).end["outcome"] == "done"
+
+
+def a_node_is_cut_off_in_its_turn(farm, build):
+    def cut(progress):
+        if (progress.step, progress.node) == ("switch", "node2"):
+            farm.lab.link_down("node2")
+
+    (build / "missed").touch()
+    cluster = Clients(farm.lab.api("node1").path)
+    target = operation.DeployTarget(str(home(farm, "node1") / "www/shop"), "www")
+    try:
+        with nobody_fails(farm):
+            run(operation.deploy(cluster, str(build), target, RollPace(10)), cut)
+    finally:
+        farm.lab.link_up("node2")
+    farm.wait("it catches up", lambda: farm.has_full_share("node2", "web"), seconds=90)
+    assert all((home(farm, node) / "www/shop/missed").exists() for node in NODES)
 
 
 def farmctl_is_killed(farm, build):
@@ -205,7 +243,10 @@ def farmctl_is_killed(farm, build):
         real_traffic_shows_what_no_check_sees,
         a_script_stops_at_its_first_failure,
         sync_refuses_a_source_that_fails,
+        sync_goes_back_if_checks_fail_after_the_reload,
         a_deployment_mends_a_site_that_fails_everywhere,
+        farmd_runs_the_restart_as_for_the_console,
+        a_node_is_cut_off_in_its_turn,
         farmctl_is_killed,
     ],
 )

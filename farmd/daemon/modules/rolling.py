@@ -34,6 +34,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.findings.catalogue import rolling as found
 from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Finding
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
@@ -190,7 +191,7 @@ class RollingNode(Controller):
 
     def _finding(self) -> Finding:
         lease = self._lease
-        return found.ROLL_UNDER_WAY(
+        return ROLL_UNDER_WAY(
             what=lease.what,
             by=lease.by,
             turn=lease.turn,

@@ -2,15 +2,8 @@
 """Findings about operations that go from node to node: restarts, scripts and deployments."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
-from farmd.findings.finding import refusal, warning
+from farmd.findings.finding import refusal
 
-ROLL_UNDER_WAY = warning(
-    "roll-under-way",
-    "{what} by {by}, {turn}: {server}{is_draining:? lets its requests end}{is_out:? is changed and checked}"
-    "{is_canary:? is the canary}",
-    "Wait. If the command was killed, this ends by itself within {lease_s} s",
-    runbook="deploy",
-)
 ROLL_BUSY = refusal(
     "roll-busy",
     "node {me}",
@@ -93,6 +86,13 @@ CANARY_ALONE = refusal(
     "--canary",
     "it needs two healthy nodes that have clients",
     "See `farmctl status`, or deploy without --canary",
+)
+DEPLOY_SOURCE_MISSING = refusal(
+    "deploy-source-missing",
+    "{source}",
+    "it is not a directory",
+    "Name the directory with the new files",
+    raises=BadRequest,
 )
 DEPLOY_TARGET_NEEDED = refusal(
     "deploy-target-needed",

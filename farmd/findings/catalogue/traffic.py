@@ -80,6 +80,13 @@ DRAINED_NODE_SERVES = warning(
     action="ready",
     runbook="reboot",
 )
+ROLL_UNDER_WAY = warning(
+    "roll-under-way",
+    "{what} by {by}, {turn}: {server}{is_draining:? lets its requests end}{is_out:? is changed and checked}"
+    "{is_canary:? is the canary}",
+    "Wait. If the command was killed, this ends by itself within {lease_s} s",
+    runbook="deploy",
+)
 NODE_RECOVERING = warning(
     "node-recovering",
     "{peer} can serve group {group} again, and gets its clients back soon",

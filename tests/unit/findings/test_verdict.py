@@ -6,7 +6,7 @@ import pytest
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
-from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE
+from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
 from farmd.findings.verdict import nodes_to_ask, verdict
 from farmd.model.nodes import Quorum
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
@@ -42,6 +42,14 @@ def test_a_port_that_is_closed_on_several_nodes_is_one_problem(closed, state):
     (problem,) = health.problems
     assert all(node in problem["text"] for node in closed)
     assert states == {"website": state}
+
+
+@pytest.mark.parametrize(("rolled", "is_healthy"), [("node2", True), ("node3", False)])
+def test_a_node_without_clients_is_no_fault_during_its_own_turn(rolled, is_healthy):
+    cluster = Cluster()
+    cluster.said["node1"]["problems"].append(PEER_CANNOT_SERVE(peer="node2", group="website").as_problem())
+    cluster.said[rolled]["problems"].append(ROLL_UNDER_WAY(server=rolled, groups=["website"]).as_problem())
+    assert judge(cluster)[0].is_healthy is is_healthy
 
 
 @pytest.mark.parametrize(("kind", "state"), [("removed", "at-risk"), ("added", None)])
