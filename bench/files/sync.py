@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl sync` beside rsync and csync2: the same changes from one node to two others, turn by turn in one run.
+"""`farmctl sync` beside rsync: the same changes from one node to two others, turn by turn in one run.
 
     sudo .venv/bin/python -m bench.files.sync [--files 100000] [--big-mb 1024] [--rounds 3] [--folder DIR]
 
 It needs 20 GB of disk. The three nodes are namespaces on the cores and the disk of one machine. Each time is of the
-whole command. rsync pushes to two daemons at once, and csync2 to its own; neither encrypts or waits for the disk.
-`disk_s` is one plain `cp -a` of the data with a `sync`: farmd makes five such copies, in three stores and two stages.
-csync2 is stopped when it has taken longer than rsync, and at least 5 s; its figure is then null.
+whole command, and rsync pushes to both nodes at once. `ssh_s` is rsync over ssh with a `sync` in the same login, which
+is as safe as farmd. `rsync_s` is to its daemon, which neither encrypts nor waits for the disk. `disk_s` is one plain
+`cp -a` of the data with a `sync`. The exit status is 1 if a row misses its goal.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import argparse
 import os
 import random
 import re
-import secrets
 import shutil
 import statistics
 import subprocess
@@ -45,7 +44,7 @@ _QUIET_S = 2.5
 
 
 class SyncBench:
-    """A farm with one shared path for each case. All three programs read node1's directory."""
+    """A farm with one shared path for each case. All programs read node1's directory."""
 
     def __init__(self, lab: Lab, folder: Path, cases: Sequence[str]) -> None:
         self.lab, self.folder = lab, folder
@@ -58,56 +57,43 @@ class SyncBench:
         text = (self.home("node1") / "farm.toml").read_text() + tables
         Client(lab.api("node1").path, 60).change_configuration(farm_toml=text)
         Farm(lab).wait("each has an agent", lambda: all(lab.api(n).sync().data["paths"] for n in NODES), seconds=60)
-        self._start_peers(cases)
+        self._start_peers()
 
     def home(self, node: str) -> Path:
         """Where its farm.toml is."""
         return self.lab.plan.home(self.lab.plan.host(node))
 
-    def _start_peers(self, cases: Sequence[str]) -> None:
-        (key := self.folder / "key").write_text(secrets.token_hex(32))
-        (self.folder / "csync2.cfg").write_text("nossl * *;\n")
-        for case in cases:
-            places = [self.folder / NODES[0] / case, *(self.folder / node / "csync2" / case for node in NODES[1:])]
-            prefixes = " ".join(f"on {host}: {place};" for host, place in zip(self.addresses, places, strict=True))
-            group = f"group all {{ host {' '.join(self.addresses)}; key {key}; include %site%; auto first; }}"
-            (self.folder / f"csync2_{case}.cfg").write_text(f"nossl * *;\n{group}\nprefix site {{ {prefixes} }}\n")
+    def _start_peers(self) -> None:
+        key = self.folder / "key"
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+        (self.folder / "known").write_text(f"* {key.with_suffix('.pub').read_text()}")
+        Path("/run/sshd").mkdir(exist_ok=True)
+        # An empty home, so that no login pays for this machine's .bashrc.
+        options = (f"AuthorizedKeysFile={key}.pub", "StrictModes=no", "PidFile=none", f"SetEnv=HOME={self.folder}")
+        sshd = [str(shutil.which("sshd")), "-De", "-f/dev/null", f"-h{key}", *(f"-o{one}" for one in options)]
         for node in NODES[1:]:
-            for name in (f"{program}/{case}" for program in ("rsync", "csync2") for case in cases):
-                (self.folder / node / name).mkdir(parents=True)
+            for program in ("rsync", "ssh"):
+                (self.folder / node / program).mkdir()
             settings = self.folder / node / "rsyncd.conf"
-            settings.write_text(f"[all]\npath = {self.folder / node / 'rsync'}\nread only = no\nuid = 0\ngid = 0\n")
-            rsync = ["rsync", "--daemon", "--no-detach", f"--config={settings}"]
-            for argv in (rsync, self.csync2_words(node, "-ii")):
+            module = f"[all]\npath = {self.folder / node / 'rsync'}\nread only = no\nuid = 0\ngid = 0\n"
+            settings.write_text(f"reverse lookup = no\n{module}")
+            for argv in (["rsync", "--daemon", "--no-detach", f"--config={settings}"], sshd):
                 netns.start_detached(self.lab.plan.host(node).namespace, argv, log=self.folder / node / "peers.log")
 
-    def csync2_words(self, node: str, *words: str) -> list[str]:
-        """A command line of csync2 for a node."""
-        own = ["-N", self.addresses[NODES.index(node)], "-D", str(self.folder / node)]
-        return ["env", f"CSYNC2_SYSTEM_DIR={self.folder}", "csync2", *own, *words]
-
-    def timed(self, *commands: list[str], most_s: float | None = None) -> float | None:
-        """Run these on node1 at once. None if they were stopped."""
+    def timed(self, *commands: list[str]) -> float:
+        """Run these on node1 at once."""
         self.settle()
         since = time.monotonic()
         running = [subprocess.Popen(self.lab.command("node1", one), stdout=subprocess.DEVNULL) for one in commands]
-        try:
-            for process in running:
-                if process.wait(most_s):
-                    raise subprocess.CalledProcessError(process.returncode, process.args)
-        except subprocess.TimeoutExpired:
-            return None
-        finally:
-            for process in running:
-                process.kill()
-                process.wait()
+        for process in [process for process in running if process.wait()]:
+            raise subprocess.CalledProcessError(process.returncode, process.args)
         return time.monotonic() - since
 
     def settle(self) -> None:
         """Let the disk finish."""
         subprocess.run(["sync", "--file-system", self.folder], check=True)
 
-    def turn(self, case: str, changed: str) -> dict[str, float | None]:
+    def turn(self, case: str, changed: str) -> dict[str, float]:
         """Each program takes node1's files to the other two nodes. `changed` must then be there."""
         source = self.folder / "node1" / case
         socket = str(self.lab.api("node1").path)
@@ -115,33 +101,24 @@ class SyncBench:
         time.sleep(_QUIET_S)
         for node in NODES:  # It waits for the agent's lock.
             run(sync(Clients(self.lab.api(node).path), "compare", [case]))
-        pushes = (["rsync", "-a", "--delete", f"{source}/", f"rsync://{one}/all/{case}/"] for one in self.addresses[1:])
-        took["rsync_s"] = self.timed(*pushes)
-        most_s = max(5.0, took["rsync_s"] or 0)
-        words = self.csync2_words("node1", "-C", case, "-x")
-        took["csync2_s"] = self.timed(words, most_s=most_s)
-        for program in ("", "rsync", *(["csync2"] if took["csync2_s"] else [])):
+        rsync = ["rsync", "-a", "--delete", f"{source}/"]
+        over_ssh = [
+            f"--rsh=ssh -F none -i {self.folder}/key -o BatchMode=yes -o UserKnownHostsFile={self.folder}/known",
+            f'--rsync-path=durably() {{ rsync "$@" && sync --file-system {self.folder}; }}; durably',
+        ]
+        targets = [f"{one}:{self.folder}/{node}/ssh/{case}/" for node, one in zip(NODES, self.addresses, strict=True)]
+        took["ssh_s"] = self.timed(*([*rsync, *over_ssh, target] for target in targets[1:]))
+        took["rsync_s"] = self.timed(*([*rsync, f"rsync://{one}/all/{case}/"] for one in self.addresses[1:]))
+        for program in ("", "ssh", "rsync"):
             for node in NODES[1:]:
                 subprocess.run(["cmp", source / changed, self.folder / node / program / case / changed], check=True)
         return took
-
-    def level_csync2(self, case: str, changed: str) -> None:
-        """Tell csync2 that all nodes are equal, as its manual does for large trees. The others need `changed` only."""
-        source = self.folder / "node1" / case
-        for database in self.folder.glob(f"*/*_{case}.db3*"):
-            database.unlink()
-        self.timed(self.csync2_words("node1", "-C", case, "-cIr", "/"))
-        for node in NODES[1:]:
-            copy = self.folder / node / "csync2" / case / changed
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy2(source / changed, copy)
-            subprocess.run(self.lab.command(node, self.csync2_words(node, "-C", case, "-cIr", "/")), check=True)
 
     def disk_s(self, case: str) -> float:
         """One durable copy of the case's files."""
         script = 'cp -a "$1" "$2" && sync --file-system "$2"'
         source, copy = self.folder / "node1" / case, self.folder / f"copy-{case}"
-        return round(self.timed(["sh", "-c", script, "copy", str(source), str(copy)]) or 0, 2)
+        return round(self.timed(["sh", "-c", script, "copy", str(source), str(copy)]), 2)
 
     def peak_mb(self) -> int:
         """The most memory that any sync agent has had so far."""
@@ -156,23 +133,18 @@ class SyncBench:
         return max(peaks) >> 10
 
 
-def medians(turns: Sequence[dict[str, float | None]]) -> dict[str, Any]:
-    """Of each program, and farmd's time as a share of the faster peer's."""
-    found: dict[str, Any] = {}
-    for key in turns[0]:
-        times = [seconds for turn in turns if (seconds := turn[key]) is not None]
-        found[key] = round(statistics.median(times), 2) if len(times) == len(turns) else None
-    fastest = min(seconds for seconds in (found["rsync_s"], found["csync2_s"]) if seconds)
+def medians(turns: Sequence[dict[str, float]]) -> dict[str, Any]:
+    """Of each program, and farmd's time as a share of that of rsync over ssh."""
+    found = {key: round(statistics.median(turn[key] for turn in turns), 2) for key in turns[0]}
     print(found, flush=True)
-    return found | {"of_faster_peer": round(found["farmd_s"] / fastest, 2)}
+    return found | {"of_ssh": round(found["farmd_s"] / found["ssh_s"], 2)}
 
 
 def rounds_of(bench: SyncBench, case: str, name: str, change: Callable[[Path], object], count: int) -> dict[str, Any]:
     """Change one file `count` times."""
-    bench.level_csync2(case, name)
     turns = []
     for _ in range(count):
-        time.sleep(1)  # csync2 and rsync look at whole seconds.
+        time.sleep(1)  # rsync looks at whole seconds.
         change(bench.folder / "node1" / case / name)
         turns.append(bench.turn(case, name))
     return medians(turns)
@@ -215,7 +187,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
     given = parser.parse_args()
-    netns.require_tools({"rsync": "rsync", "csync2": "csync2"})
+    netns.require_tools({"rsync": "rsync", "sshd": "openssh-server"})
     lab = Lab(LabPlan(name=f"sy{os.getpid() % 10**5}", clients=1, console=True))
     with tempfile.TemporaryDirectory(dir=given.folder, prefix="farmd-bench-") as folder:
         try:
@@ -230,9 +202,12 @@ def main() -> None:
         publish("sync", {"few": few, "many": many, "big": big})
     cases = {f"{one['files']:,} files, {key}": one[key] for one in (few, many) for key in ("first", "one")}
     cases |= {f"{given.big_mb} MiB, {key}": big[key] for key in ("first", "part")}
-    keys = ("farmd_s", "rsync_s", "csync2_s", "of_faster_peer", "disk_s")
+    goals = (1, 1, 1, 0.25, 1, 0.5)
+    cases = {name: one | {"goal": goal} for (name, one), goal in zip(cases.items(), goals, strict=True)}
+    keys = ("farmd_s", "ssh_s", "of_ssh", "goal", "rsync_s", "disk_s")
     print(table(("case", *keys), [(name, *(one.get(key) or "" for key in keys)) for name, one in cases.items()]))
     print(f"peak memory of an agent: {few['peak_mb']} MB, then {many['peak_mb']} MB")
+    sys.exit(any(one["of_ssh"] > one["goal"] for one in cases.values()))
 
 
 if __name__ == "__main__":
