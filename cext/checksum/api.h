@@ -104,6 +104,13 @@ struct checksum_error {
 	char text[512];
 };
 
+struct checksum_hash {
+	uint64_t low, high;
+};
+
+// XXH3-128 with a secret of 192 bytes. Shared paths store these hashes, so the function must never change.
+struct checksum_hash checksum_digest(const char *secret, const char *data, uint64_t length);
+
 // Both return 0, or -1 and fill in `error`. They block, so Python must call them without the GIL.
 int checksum_run_source(const struct checksum_options *options, struct checksum_progress *progress,
 			struct checksum_error *error);

@@ -4,6 +4,7 @@
 #if defined(__x86_64__)
 #include <xxh_x86dispatch.h> // the fastest variant of this processor, chosen at run time
 #endif
+#include "api.h"
 #include "digest.h"
 
 static const unsigned char zeros[BLOCK_SIZE];
@@ -26,6 +27,13 @@ void secret_make(struct secret *secret, const void *seed, size_t length)
 struct digest digest_of(const struct secret *secret, const void *data, size_t length)
 {
 	return from_xxh(XXH3_128bits_withSecret(data, length, secret->bytes, SECRET_SIZE));
+}
+
+struct checksum_hash checksum_digest(const char *secret, const char *data, uint64_t length)
+{
+	struct digest found = digest_of((const struct secret *)secret, data, length);
+
+	return (struct checksum_hash){.low = found.low, .high = found.high};
 }
 
 int block_is_zero(const void *data, size_t length)

@@ -31,21 +31,27 @@ def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) 
 @contextlib.contextmanager
 def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Iterator[socket.socket]:
     """A plain socket for the checksum engine. A thread copies bytes both ways between it and TLS on `sock`."""
-    with _shake_hands(sock, keys, peer, server=server) as tls:
-        ours, theirs = socket.socketpair()
-        pump = threading.Thread(target=_pump, args=(theirs, tls), name="mirror-tls")
-        pump.start()
-        with theirs:
-            try:
-                yield ours
-            finally:
-                ours.close()
-                pump.join(_LAST_BYTES_S)
-                if pump.is_alive():
-                    # Not `tls.shutdown`: that first switches TLS off, and the pump could send plain text.
-                    with contextlib.suppress(OSError):
-                        socket.socket.shutdown(tls, socket.SHUT_RDWR)
-                    pump.join()
+    with _shake_hands(sock, keys, peer, server=server) as tls, in_plain(tls) as plain:
+        yield plain
+
+
+@contextlib.contextmanager
+def in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
+    """`pumped` for a connection that has shaken hands already."""
+    ours, theirs = socket.socketpair()
+    pump = threading.Thread(target=_pump, args=(theirs, tls), name="mirror-tls")
+    pump.start()
+    with theirs:
+        try:
+            yield ours
+        finally:
+            ours.close()
+            pump.join(_LAST_BYTES_S)
+            if pump.is_alive():
+                # Not `tls.shutdown`: that first switches TLS off, and the pump could send plain text.
+                with contextlib.suppress(OSError):
+                    socket.socket.shutdown(tls, socket.SHUT_RDWR)
+                pump.join()
 
 
 def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> ssl.SSLSocket:

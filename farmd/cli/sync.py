@@ -25,9 +25,9 @@ LossOption = Annotated[
     list[str] | None,
     typer.Option(
         "--accept",
-        metavar="overwrite|empty|stale",
+        metavar="overwrite|empty|stale|unhealthy",
         help="overwrite: set other nodes' unpublished changes aside; empty: publish an empty or unmounted directory; "
-        "stale: give up a newer version that this node lacks",
+        "stale: give up a newer version that this node lacks; unhealthy: publish whatever the checks say",
     ),
 ]
 NoteOption = Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="A note for the history")]
@@ -54,7 +54,8 @@ def publish(
     """Publish this node's files as the next version. `farmctl sync` alone does this, too.
 
     Every node receives what has changed, and validates it. If one refuses, no node switches. Then all switch and
-    reload. A node that is away gets no clients until it has caught up. Ctrl-C does not stop a publication.
+    reload, and go back if that breaks a check. A node that is away gets no clients until it has caught up.
+    Ctrl-C does not stop a publication.
     """
     action = "compare" if dry_run else "publish"
     session.follow(operation.sync(session, action, _named(paths), note=message, accept=accept, scan=scan))

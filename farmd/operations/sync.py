@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -27,35 +27,61 @@ _SHOWN = 20
 
 def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any) -> Steps[list[SyncStep]]:
     """Carry out one of the actions of `Client.begin_sync`. Returns its steps."""
-    client = cluster.client()
-    # The agent restarts when the shared paths or the members have changed.
-    begun = retry(lambda: client.begin_sync(action, paths, **wanted), _RESTART_S, SYNC_AGENT_STARTING.matches, _AGAIN_S)
-    steps: list[SyncStep] = []
-    copied_s: dict[str, float] = {}
-    said_s = began_s = time.monotonic()
-    while True:
-        job = retry(partial(client.sync_job, begun.data["job"], len(steps)), _RESTART_S, is_restarting, _AGAIN_S).data
-        heard_s = time.monotonic()
-        for step in job["steps"]:
-            steps.append(step)
-            if step["step"] == "copying":  # It comes each second, and without bytes while files are compared.
-                if not step["values"]["bytes"] or heard_s - copied_s.get(step["node"], -inf) < _COPYING_S:
-                    continue
-                copied_s[step["node"]] = heard_s
-            for line, kind in _lines(step, is_whole=action == "compare"):
+    job = FollowedJob(cluster, action, paths, **wanted)
+    yield from job.follow()
+    yield job.result()
+    return job.steps
+
+
+class FollowedJob:
+    """Begins a job, and turns its steps into progress."""
+
+    def __init__(self, cluster: Clients, action: str, paths: Sequence[str], **wanted: Any) -> None:
+        self._client = cluster.client()
+        self._action = action
+        # The agent restarts when the shared paths or the members have changed.
+        begin = partial(self._client.begin_sync, action, paths, **wanted)
+        self._begun = retry(begin, _RESTART_S, SYNC_AGENT_STARTING.matches, _AGAIN_S)
+        self.name = self._begun.data["job"]
+        self.steps: list[SyncStep] = []
+        self.is_over = False
+
+    def follow(self, is_awaited: Callable[[SyncStep], bool] = lambda _: False) -> Steps[SyncStep | None]:
+        """Go on to the step that is awaited and return it, or to the job's end. Raises the job's failure."""
+        copied_s: dict[str, float] = {}
+        began_s = time.monotonic()
+        said_s = began_s
+        while True:
+            ask = partial(self._client.sync_job, self.name, len(self.steps))
+            job = retry(ask, _RESTART_S, is_restarting, _AGAIN_S).data
+            heard_s = time.monotonic()
+            for step in job["steps"]:
+                self.steps.append(step)
+                if is_awaited(step):
+                    return step
+                if step["step"] == "copying":  # It comes each second.
+                    if not step["values"]["bytes"] or heard_s - copied_s.get(step["node"], -inf) < _COPYING_S:
+                        continue
+                    copied_s[step["node"]] = heard_s
+                for line, kind in _lines(step, is_whole=self._action == "compare"):
+                    said_s = heard_s
+                    yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
+            if job["is_over"]:
+                self.is_over = True
+                if "failure" in job:
+                    raise error_from(job["failure"])
+                return None
+            if heard_s - said_s > _REMIND_S:
                 said_s = heard_s
-                yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
-        if job["is_over"]:
-            break
-        if heard_s - said_s > _REMIND_S:
-            said_s = heard_s
-            yield Progress("waiting", f"still working ({heard_s - began_s:.0f} s)")
-    if "failure" in job:
-        raise error_from(job["failure"])
-    text, last = _result(action, steps), steps[-1]["values"] if steps else {}
-    data = {"text": text, "version": last.get("version", 0), "steps": steps}
-    yield Progress("done", text, outcome="done", kind="result", answer=envelope("SyncResult", data, node=begun.node))
-    return steps
+                yield Progress("waiting", f"still working ({heard_s - began_s:.0f} s)")
+
+    def result(self) -> Progress:
+        """Return the last step of a job that has succeeded."""
+        text = _result(self._action, self.steps)
+        last = self.steps[-1]["values"] if self.steps else {}
+        data = {"text": text, "version": last.get("version", 0), "steps": self.steps}
+        answer = envelope("SyncResult", data, node=self._begun.node)
+        return Progress("done", text, outcome="done", kind="result", answer=answer)
 
 
 def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
@@ -77,8 +103,15 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
         case "received":
             yield f"{node}: received {in_bytes(values['bytes'])} for {path}", "progress"
         case "piecewise":
-            why = "a mount or an excluded directory keeps it from being exchanged whole"
-            yield f"{node} switches {path} in {values['count']} steps: {why}", "remark"
+            yield f"{node}: switches {path} in {values['count']} steps, new names first", "progress"
+        case "staying":
+            yield f"{node}: these unpublished changes in {path} stay there: {values['names']}", "remark"
+        case "mount-outdated":
+            old = f"a program has mounted {values['names']} of {path}, and sees an earlier version"
+            yield f"{node}: {old}. Restart it, or mount the directory above instead", "warning"
+        case "check-fails":
+            failing = f"check {values['check']} of {values['module']} fails now: {values['said']}"
+            yield f"{node}: {failing}. Unless it passes soon, all nodes go back", "warning"
         case "kept":
             where = f"; see {values['folder']}" if values["folder"] else ""
             yield f"{node}: overwrote {counted(values['count'], 'unpublished change')} in {path}{where}", "remark"

@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -29,9 +29,12 @@ from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import LineServer
 from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
+from farmd.client import Client
 from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
 from farmd.model.sync import SyncJob, VersionData
 from farmd.sync import agent_calls as calls
+from farmd.sync.check_results import CheckedNow
+from farmd.sync.deployment import ReleaseJob
 from farmd.sync.gate import SyncStatus
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
 from farmd.sync.publication import Publication
@@ -51,9 +54,10 @@ class SyncAgent:
     def __init__(self, settings: SyncSettings, loop: asyncio.AbstractEventLoop) -> None:
         self._settings, self._loop = settings, loop
         self._server = LineServer(Path(settings.socket), self._answer)
-        self._node = SyncNode(settings, self._emit)
+        self._node = SyncNode(settings, self._emit, self._run_checks)
         self._upkeep = SyncUpkeep(self._node, partial(self._publish, {"type": ""}))
         self._jobs: dict[str, SyncJob] = {}
+        self._releases: dict[str, ReleaseJob] = {}
         self._progress = asyncio.Event()
         self._stop = asyncio.Event()
 
@@ -73,6 +77,11 @@ class SyncAgent:
         if serving.done():
             serving.result()
 
+    def _run_checks(self, within_s: float) -> Sequence[CheckedNow]:
+        with suppress(FarmError):  # A farmd that restarts says nothing against a version.
+            return Client(Path(self._settings.api_socket)).run_checks(within_s).data["checks"]
+        return []
+
     def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
         self._publish({"type": kind, "text": text, "data": dict(data)})
 
@@ -89,6 +98,10 @@ class SyncAgent:
                 return self._begin(call.verb, call.request)
             case calls.GetSyncJob():
                 return self._job(call.job, call.after)
+            case calls.SteerSyncJob():
+                if release := self._releases.get(call.job):
+                    release.commands.put((call.command, call.node))
+                return {**self._known(call.job), "steps": []}
             case calls.GetSyncHistory():
                 return call.reply({"versions": self._history()})
             case calls.EndSyncAgent() if (
@@ -122,8 +135,14 @@ class SyncAgent:
             job["steps"].append({"step": step, "node": node, "values": values})
             self._loop.call_soon_threadsafe(self._progress.set)
 
-        one = Publication(self._node, request, on_step)
-        work = {"publish": one.publish, "compare": one.compare, "rollback": one.roll_back, "discard": one.discard}[verb]
+        if verb == "deploy" or (verb == "compare" and request.source):
+            release = ReleaseJob(self._node, request, on_step)
+            self._releases[job["job"]] = release
+            work = release.deploy if verb == "deploy" else release.compare
+        else:
+            one = Publication(self._node, request, on_step)
+            verbs = {"publish": one.publish, "compare": one.compare, "discard": one.discard}
+            work = one.roll_back if verb == "rollback" else verbs[verb]
 
         def run() -> None:
             try:
@@ -134,6 +153,7 @@ class SyncAgent:
                 log(self._settings.me, "sync.failed", traceback.format_exc())
                 failure = SYNC_FAILED.error(path="sync", me=self._settings.me, cause=repr(error))
                 job["failure"] = dict(error_data(failure))
+            self._releases.pop(job["job"], None)
             self._upkeep.wake()
             self._upkeep.survey()
             job["is_over"] = True
@@ -146,10 +166,16 @@ class SyncAgent:
         in_thread(run)
         return {**job, "steps": [], "is_over": False}
 
-    async def _job(self, name: str, after: int) -> Message:
-        """Waits for a moment if there are no more than `after` steps yet."""
+    def _known(self, name: str) -> SyncJob:
         if (job := self._jobs.get(name)) is None:
             raise NO_SUCH_SYNC_JOB.error()
+        return job
+
+    async def _job(self, name: str, after: int) -> Message:
+        """Waits for a moment if there are no more than `after` steps yet."""
+        job = self._known(name)
+        if release := self._releases.get(name):
+            release.asked_s = time.monotonic()
         if len(job["steps"]) <= after and not job["is_over"]:
             self._progress.clear()
             await is_set_within(self._progress, _WAIT_S)

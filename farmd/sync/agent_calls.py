@@ -5,10 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from typing import Annotated
 
+from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.model.sync import SyncHistory, SyncJob
 from farmd.sync.gate import SyncStatus
+
+STEERING = ("switch", "revert", "commit", "abort")
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,12 +22,14 @@ class SyncRequest:
     paths: Sequence[str] = ()
     """None: all."""
     accept: Collection[str] = ()
-    """Of `overwrite`, `empty` and `stale`."""
+    """Of `overwrite`, `empty`, `stale` and `unhealthy`."""
     note: str = ""
     by: str = ""
     scan: bool = False
     version: int = 0
     """Where a rollback leads; 0: to the version before the newest."""
+    source: Annotated[str, SPARSE] = ""
+    """The folder that a deployment publishes. Its one path may then lie below a shared path."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):
@@ -38,7 +44,7 @@ class GetSyncStatus(SyncAgentCall[SyncStatus], name="status"):
 
 
 class BeginSyncJob(SyncAgentCall[SyncJob], name="begin"):
-    """Begin to publish, compare, roll back or discard."""
+    """Begin to publish, deploy, compare, roll back or discard."""
 
     verb: str
     request: SyncRequest
@@ -49,6 +55,14 @@ class GetSyncJob(SyncAgentCall[SyncJob], name="job"):
 
     job: str
     after: int
+
+
+class SteerSyncJob(SyncAgentCall[SyncJob], name="steer"):
+    """Give a deployment one of the commands in `STEERING`. A step of the job says how that went."""
+
+    job: str
+    command: str
+    node: str
 
 
 class GetSyncHistory(SyncAgentCall[SyncHistory], name="history"):

@@ -75,7 +75,7 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
         transaction = stack.enter_context(Transaction(node, probe))
         before = {path: node.ledger[path].version for path in sources}
         histories = {path: _receive(node, transaction, node.trees[path], channels[sources[path]]) for path in sources}
-        transaction.prepare(may_overwrite=True)
+        transaction.prepare(may_overwrite=True, keeps_additions=True)
         for channel in channels.values():
             with suppress(FarmError):
                 channel.send(calls.UnlockNode().encode())
@@ -94,12 +94,10 @@ def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel
         raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
     node.refresh(tree, scan=tree.live.is_blind)
     record = node.ledger[tree.path]
-    said = channel.ask(calls.GetChanges(tree.path, record.version))
+    said = channel.ask(calls.GetChanges(tree.path, record.version, has_packs=True))
     history = list(said.history)
     if history and history[-1] > record.version:
-        transaction.receive(
-            tree, channel.peer, calls.NewVersion(history[-1], said.changes, said.owners), is_exact=False
-        )
+        transaction.receive(tree, channel.peer, calls.NewVersion(history[-1], said.changes, said.owners, said.root))
     return history
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import StrEnum
-from os.path import commonpath
 from typing import Annotated
 
 from farmd.base.net.codec import WireForm
@@ -93,25 +92,43 @@ def overwritten(local: Changes, todo: Changes) -> Changes:
     return {name: kind for name, kind in significant(todo).items() if is_loss(name, kind)}
 
 
-def exchanges(todo: Changes, pinned: Container[str]) -> list[str]:
-    """The names to exchange, as few as can be: one, unless the directory that holds all changes is `pinned`.
+def inverted(changes: Changes) -> Changes:
+    """The changes that lead back."""
+    opposite = {ChangeKind.ADDED: ChangeKind.REMOVED, ChangeKind.REMOVED: ChangeKind.ADDED}
+    return {name: opposite.get(kind, kind) for name, kind in changes.items()}
 
-    New names come first and removed ones last, so that no page refers to a file that is not there.
+
+def staying(local: Changes, published: Changes, site: str, *, keeps_additions: bool) -> Changes:
+    """Those of a node's own changes that a version leaves alone, unless they are in the way of what it has `published`.
+
+    They are all outside of `site`, and with `keeps_additions` new names, such as programs make while they run.
     """
-    found, left = [], [sorted(whole(todo))]
+    replaced = whole(published)
+    needed = set(directories_of(published))
+    return {
+        name: kind
+        for name, kind in local.items()
+        if (keeps_additions and kind is ChangeKind.ADDED) or not is_within(name, {site})
+        if name not in needed and not is_within(name, replaced)
+    }
+
+
+def in_safe_order(todo: Changes, links: Mapping[str, str]) -> list[str]:
+    """The names to exchange, so that nothing refers to what is not there. `links` has the targets of the new links.
+
+    New names come first, then changed ones from the deepest up, and removed ones last. A link waits for its target.
+    """
+    ranks = {ChangeKind.ADDED: 0, ChangeKind.REMOVED: 2}
+    left = sorted(whole(todo), key=lambda name: (ranks.get(todo[name], 1), -name.count("/"), name), reverse=True)
+    coming = {name for name in left if todo[name] is not ChangeKind.REMOVED}
+    targets = dict(links)
+    order: dict[str, None] = {}
     while left:
-        if not (names := left.pop()):
-            continue
-        top = commonpath(names)
-        if len(names) == 1 or top not in pinned:
-            found.append(top)
-            continue
-        groups: dict[str, list[str]] = {}
-        for name in names:
-            groups.setdefault(name[len(top) :].lstrip("/").partition("/")[0], []).append(name)
-        left += groups.values()
-    order = {ChangeKind.ADDED: 0, ChangeKind.REMOVED: 2}
-    return sorted(found, key=lambda name: (order.get(todo.get(name, ChangeKind.CHANGED), 1), name))
+        if target := targets.pop(left[-1], ""):
+            left += [each for each in (target, *above(target)) if each in coming]
+        else:
+            order[left.pop()] = None
+    return list(order)
 
 
 def read_changes(data: Mapping[str, str]) -> Changes:

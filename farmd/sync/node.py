@@ -3,25 +3,33 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_id, utc_text
-from farmd.base.errors import reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
 from farmd.model.sync import SharedPathData
 from farmd.sync import copying, trees, wire
-from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, significant, some_names
+from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
+from farmd.sync.check_results import CheckedNow
+from farmd.sync.comparing import compare
+from farmd.sync.extracting import TreeExtractor
 from farmd.sync.live import LiveDirectory
+from farmd.sync.manifest import Manifest
 from farmd.sync.sandbox import run_command
 from farmd.sync.settings import SyncSettings
+from farmd.sync.stage import VersionStage
 from farmd.sync.store import PathStore, VersionLedger
 from farmd.sync.versions import NO_VERSION, PeerVersions
 
@@ -58,9 +66,12 @@ class SharedTree:
     config: SharedPath
     store: PathStore
     live: LiveDirectory
+    stage: VersionStage
     is_untidy: bool = True
     """A transaction, or a crash, may have left something that `SyncNode.tidy` must clear."""
     has_switched: bool = False
+    is_tentative: bool = False
+    """The directory has a release whose deployment is under way."""
     cause: str = ""
     """Why the last attempt to catch up, to reload or to publish by itself has failed."""
 
@@ -73,8 +84,17 @@ class SharedTree:
 class SyncNode:
     """Any thread may read it. Whatever changes files holds `locked`."""
 
-    def __init__(self, settings: SyncSettings, emit: Callable[[str, str, Mapping[str, Any]], None]) -> None:
-        self.settings, self.me, self.emit = settings, settings.me, emit
+    def __init__(
+        self,
+        settings: SyncSettings,
+        emit: Callable[[str, str, Mapping[str, Any]], None],
+        run_checks: Callable[[float], Sequence[CheckedNow]],
+    ) -> None:
+        """`run_checks` runs the modules' checks, and repeats the failing ones for at most so many seconds."""
+        self.settings = settings
+        self.me = settings.me
+        self.emit = emit
+        self.run_checks = run_checks
         folder = Path(settings.folder)
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self.ledger = VersionLedger(folder)
@@ -82,9 +102,9 @@ class SyncNode:
         self.keys = wire.AgentKeys(Path(settings.keys))
         self.trees: dict[str, SharedTree] = {}
         for one in (one for one in settings.shared if settings.holds(self.me, one)):
-            store = PathStore(folder, one.path)
-            live = LiveDirectory(one, Path(settings.base, one.path), store.tree)
-            self.trees[one.path] = SharedTree(one, store, live)
+            store = PathStore(folder, one.path, settings.seed)
+            live = LiveDirectory(one, Path(settings.base, one.path))
+            self.trees[one.path] = SharedTree(one, store, live, VersionStage(live))
         self.view = ViewSeen()
         self.sure_ns = 0
         """When this node last began to ask the others, and thereby learned the newest versions for certain."""
@@ -151,46 +171,59 @@ class SyncNode:
 
     # -- its files --------------------------------------------------------------------------------------------------
 
+    def current(self, tree: SharedTree) -> Manifest | None:
+        """The version that this node has. Call `tidy` first."""
+        record = self.ledger[tree.path]
+        return tree.store.manifest(record, record.version) if record.version else None
+
+    def extractor(
+        self, tree: SharedTree, version: Manifest, count: Callable[[int], None] = lambda _: None
+    ) -> TreeExtractor:
+        """What makes the files of a version here."""
+        return TreeExtractor(version, tree.path, self.me, tree.live.patterns, count)
+
     def tidy(self, tree: SharedTree) -> None:
         """Finish or undo what the last transaction has begun, also after a power cut. Raises FarmError."""
-        if not tree.is_untidy:
+        if not tree.is_untidy and os.path.isdir(tree.store.folder):
             return
+        tree.is_untidy = True
         with self.failing(tree.path):
-            if self.ledger[tree.path].version and not tree.store.tree.is_dir():  # Somebody has removed it.
-                self.ledger.update({tree.path: {"history": (), "heard": self.ledger[tree.path].newest}})
+            tree.store.settle()
+            sync_store.migrate(self.ledger, tree.store, tree.path)
             record = self.ledger[tree.path]
-            if record.version:
-                tree.store.settle(record.version)
-                tree.store.prune(record.history)
-            else:
-                tree.store.clear()
-            if record.unswitched and record.version and tree.live.loss(record) != "unmounted":
-                self._finish_switch(tree, record.unswitched)
+            if record.version and not tree.store.holds(record):  # Somebody has removed it.
+                self.ledger.update({tree.path: {"history": (), "roots": (), "heard": record.newest}})
+                record = self.ledger[tree.path]
+            current = self.current(tree)
+            if record.unswitched and current and tree.live.loss(record) != "unmounted":
+                self._finish_switch(tree, current, record.unswitched)
             self.clear_stage(tree)
             if record.version and not record.since_ns:  # Only now: to remove a hard link changes the file's ctime.
                 self.ledger.update({tree.path: {"since_ns": time.time_ns()}}, must=False)
-            if tree.has_switched:
-                tree.live.refresh(self.ledger[tree.path].since_ns, after_switch=True)
+            if tree.has_switched and current:
+                tree.live.refresh(current, self.ledger[tree.path].since_ns, after_switch=True)
         tree.is_untidy, tree.has_switched = bool(self.ledger[tree.path].unswitched and record.version), False
 
-    def _finish_switch(self, tree: SharedTree, unswitched: Changes) -> None:
+    def _finish_switch(self, tree: SharedTree, current: Manifest, unswitched: Changes) -> None:
         live = tree.live
         live.locate()
-        if todo := trees.compare(live.real, tree.store.tree, unswitched, live.patterns):
+        if todo := inverted(compare(current, live.real, unswitched, live.patterns)):
             self.clear_stage(tree)
-            live.stage(todo, lambda _: None)
-            live.switch(todo, lambda root, lost: self.emit_kept(tree, lost, self.keep(tree, root, lost)))
+            files = self.extractor(tree, current)
+            tree.stage.build(todo, files)
+            tree.stage.switch(files, partial(self.keep_displaced, tree))
         self.ledger.update({tree.path: {"unswitched": {}}})
 
     def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
         """Bring `tree.live.local` up to date. Raises FarmError."""
         self.tidy(tree)
-        if (record := self.ledger[tree.path]).version:
+        record = self.ledger[tree.path]
+        if current := self.current(tree):
             with self.failing(tree.path):
-                tree.live.refresh(record.since_ns, scan=scan)
+                tree.live.refresh(current, record.since_ns, scan=scan)
                 if record.boot != self.boot and not self._has_ended and not tree.live.loss(record):
                     if self._has_crashed(tree) and tree.live.has_changes_after(record.flushed_ns):
-                        self._restore(tree)
+                        self._restore(tree, current)
                     self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
 
     def _has_crashed(self, tree: SharedTree) -> bool:
@@ -198,7 +231,7 @@ class SyncNode:
         record = self.ledger[tree.path]
         return bool(record.version) and record.boot not in ("", self.boot)
 
-    def _restore(self, tree: SharedTree) -> None:
+    def _restore(self, tree: SharedTree, current: Manifest) -> None:
         """Go back to the version, and keep the local changes. Nothing tells which of them a crash has cut short."""
         local = tree.live.local
         lost = significant(local)
@@ -207,7 +240,7 @@ class SyncNode:
         tree.is_untidy = True
         self.tidy(tree)
         self.reload(tree)
-        tree.live.refresh(self.ledger[tree.path].since_ns, scan=True)
+        tree.live.refresh(current, self.ledger[tree.path].since_ns, scan=True)
 
     def flush_changes(self, tree: SharedTree) -> None:
         """Make the local changes durable, so that they stay after a crash. It needs no lock. Raises OSError."""
@@ -225,7 +258,8 @@ class SyncNode:
     def reload(self, tree: SharedTree) -> str:
         """Run the path's reload command. Returns how it has failed, or ""."""
         tree.cause = run_command(tree.config.reload, tree.live.place) if tree.config.reload else ""
-        self.ledger.update({tree.path: {"owes_reload": bool(tree.cause), "unswitched": {}}}, must=False)
+        if not tree.is_tentative:
+            self.ledger.update({tree.path: {"owes_reload": bool(tree.cause), "unswitched": {}}}, must=False)
         return tree.cause
 
     def keep(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
@@ -235,6 +269,11 @@ class SyncNode:
         with self._kept_folder(tree, root, there) as folder:
             copying.copy(root, folder, there, tree.path, tree.live.patterns)
         return folder
+
+    def keep_displaced(self, tree: SharedTree, displaced: Path, lost: Changes) -> None:
+        """Keep what was written just before a switch replaced it."""
+        with suppress(FarmError):
+            self.emit_kept(tree, lost, self.keep(tree, displaced, lost))
 
     @contextmanager
     def _kept_folder(self, tree: SharedTree, root: Path, names: Changes) -> Iterator[Path]:
@@ -257,11 +296,11 @@ class SyncNode:
     def clear_stage(self, tree: SharedTree) -> None:
         """Remove the stage, but none of the excluded entries that a switch has displaced."""
         self.set_aside(tree)
-        tree.live.clear_stage()
+        tree.stage.clear()
 
     def set_aside(self, tree: SharedTree) -> dict[str, Any]:
         """Move the excluded entries that have lost their place to a new folder. Returns the event's data, if any."""
-        with tree.live.stranded() as (root, names):
+        with tree.stage.stranded() as (root, names):
             if not names:
                 return {}
             entries = dict.fromkeys(names, ChangeKind.ADDED)
@@ -288,6 +327,8 @@ class SyncNode:
 
     def state_of(self, tree: SharedTree) -> str:
         """See `SharedPathData.state`."""
+        if tree.is_tentative:
+            return "current"
         record = self.ledger[tree.path]
         with suppress(OSError):
             if record.version and not record.unswitched and (loss := tree.live.loss(record)):

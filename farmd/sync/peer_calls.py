@@ -1,13 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What sync agents ask of each other, since f4aa1ade."""
+"""What sync agents ask of each other.
+
+Release f4aa1ade has no packs. `has_packs`, `changes`, `owners` and `FetchVersion` are for it: see `compat.sync_peers`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Annotated
 
+from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.sync.changes import CheckedChanges
+from farmd.sync.check_results import CheckedNow
 from farmd.sync.copying import Owners, Renumbering
 from farmd.sync.node import SyncWork
 from farmd.sync.versions import PeerVersions, Version
@@ -19,24 +25,29 @@ class LockAnswer:
 
     versions: PeerVersions
     is_ready: bool
+    has_packs: Annotated[bool, SPARSE] = False
 
 
 @dataclass(frozen=True, slots=True)
 class ChangesSince:
-    """A node's versions of a path. Without `changes`, everything must be compared."""
+    """A node's versions of a path."""
 
     history: Sequence[Version]
     changes: CheckedChanges | None
     owners: Owners
+    root: Annotated[str, SPARSE] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class NewVersion:
-    """A version that the sender has in its store. Without `changes`, everything must be compared."""
+    """A version that the sender has in its store."""
 
     version: Version
     changes: CheckedChanges | None
     owners: Owners
+    root: Annotated[str, SPARSE] = ""
+    site: Annotated[str | None, SPARSE] = None
+    """The directory that a deployment fills; None if this is none."""
 
 
 class SyncPeerCall(DeclaredCall[Reply]):
@@ -58,6 +69,19 @@ class FetchVersion(SyncPeerCall[list[str] | None], name="fetch", reply_key="only
     renumbering: Renumbering
 
 
+class FetchBlobs(SyncPeerCall[list[int]], name="blobs", reply_key="lengths"):
+    """Return the lengths of these blobs in any order. Then send their bytes in that order."""
+
+    path: str
+    digests: list[str]
+
+
+class RunChecks(SyncPeerCall[Sequence[CheckedNow]], name="checks", reply_key="checks"):
+    """Run the modules' checks, and repeat the failing ones for at most so long."""
+
+    within_s: float
+
+
 class LockNode(SyncPeerCall[LockAnswer], name="lock"):
     """Hold this node's lock until the connection ends. The calls below need it."""
 
@@ -65,10 +89,11 @@ class LockNode(SyncPeerCall[LockAnswer], name="lock"):
 
 
 class GetChanges(SyncPeerCall[ChangesSince], name="offer"):
-    """Return what has changed since this version."""
+    """Return the versions of a path, and the root of the current one."""
 
     path: str
     since: Version
+    has_packs: Annotated[bool, SPARSE] = False
 
 
 class PrepareVersions(SyncPeerCall[None], name="prepare"):
@@ -78,8 +103,16 @@ class PrepareVersions(SyncPeerCall[None], name="prepare"):
     may_overwrite: bool
 
 
+class SwitchTentatively(SyncPeerCall[None], name="switch"):
+    """Switch to the prepared versions. A connection that ends before the commit undoes that, too."""
+
+
+class RevertSwitch(SyncPeerCall[None], name="revert"):
+    """Undo `SwitchTentatively` now."""
+
+
 class CommitVersions(SyncPeerCall[None], name="commit"):
-    """Switch to the prepared versions."""
+    """Make the prepared versions count, and switch to them."""
 
 
 class UnlockNode(SyncPeerCall[None], name="unlock"):

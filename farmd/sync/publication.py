@@ -1,64 +1,49 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes all nodes to a new version, by a two-phase commit that this node leads.
-
-1. It takes the lock of every member of the view, in the order of their names. 2. It puts the version into its store.
-3. Each node fetches, stages and validates it. 4. If none has refused, each switches.
-
-A node that drops out of the view is not waited for: it gets no clients until it has caught up.
-"""
+"""The commands of `farmctl sync`: which version each makes, and whether the modules' checks let it stand."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from concurrent.futures import Future, wait
-from contextlib import ExitStack
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.base.net.rpc_format import Message
 from farmd.findings.catalogue.sync import (
     NO_SUCH_VERSION,
     SYNC_BUSY,
-    SYNC_FAILED,
-    SYNC_INCOMPLETE,
-    SYNC_NO_QUORUM,
+    SYNC_NOT_UNDONE,
     SYNC_SOURCE_LOST,
-    SYNC_STALE,
-    SYNC_UNREACHABLE,
+    SYNC_SOURCE_UNHEALTHY,
+    SYNC_UNDONE,
 )
-from farmd.sync import copying, trees
-from farmd.sync import peer_calls as calls
+from farmd.sync import trees
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.changes import ChangeKind, Changes, first_of
+from farmd.sync.check_results import CheckedNow, ResultsByNode, fails_only_on, newly_failing
+from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
-from farmd.sync.sandbox import in_thread
-from farmd.sync.transaction import Transaction
-from farmd.sync.versions import Version, next_version, version_at
-from farmd.sync.wire import SyncChannel
+from farmd.sync.peer_calls import RunChecks
+from farmd.sync.transaction import ReportStep
+from farmd.sync.versions import Version, version_at
 
-LOCK_S = 60.0
-_LEAVES_S = 3.0
-"""A node that has died is out of the view by then."""
-_RESTART_S, _AGAIN_S = 20.0, 0.25
-_POLL_S = 0.05
 _SHOWN = 1000
-
-NodeStep = Callable[[str, str, Message], None]
-"""Gets a step, the node that has taken it, and its values."""
+_SIGNAL_S = 1.0
+"""Most reloads only send a signal. By then the program has acted on it."""
+_RECOVERS_S = 15.0
+"""A check may fail for so long after a reload, since that may be a restart."""
 
 
 class Publication:
     """One command. Its methods raise FarmError."""
 
     def __init__(self, node: SyncNode, request: SyncRequest, on_step: NodeStep) -> None:
-        self._node, self._request, self._on_step = node, request, on_step
+        self._node = node
+        self._request = request
+        self._on_step = on_step
         self._trees = node.chosen(request.paths)
-        self._channels: dict[str, SyncChannel] = {}
-        self._answers: dict[str, calls.LockAnswer] = {}
-        self._offers: dict[str, tuple[Version, Changes | None]] = {}
+        self._all = CommitCoordinator(node, self._trees, request, on_step)
 
     def compare(self) -> None:
         """Only report what `publish` would publish."""
@@ -67,25 +52,42 @@ class Publication:
                 self._changes_of(tree)
 
     def publish(self) -> None:
-        """Make this node's directories the next version."""
-        self._lead(self._snapshot)
+        """Make this node's directories the next version, and roll that back if it breaks a check."""
+        me = self._node.me
+        with self._all.locked():
+            self._snapshot()
+            if not self._all.prepare():
+                return
+            guarded = self._guarded()
+            before = self._run_checks() if guarded else {}
+            if failing := fails_only_on(me, before):
+                raise SYNC_SOURCE_UNHEALTHY.error(me=me, accept="unhealthy", **_words(failing))
+            failure = self._all.commit()
+            if not (broken := self._broken(guarded, before)):
+                self._all.conclude(failure)
+                return
+            version = self._node.pending
+        raise self._undo(guarded, version, *broken)
 
-    def roll_back(self) -> None:
-        """Make an earlier version the next one."""
-        self._lead(self._rewind)
+    def roll_back(self, only: Version | None = None) -> None:
+        """Make an earlier version the next one. With `only`, that must still be the current one."""
+        with self._all.locked():
+            if only and any(self._node.ledger[tree.path].version != only for tree in self._trees):
+                raise SYNC_BUSY.error(me=self._node.me, work="a later version")
+            for path, goal in self._goals().items():
+                self._rewind(self._node.trees[path], goal)
+            if self._all.prepare():
+                self._all.conclude(self._all.commit())
 
     def discard(self) -> None:
         """Undo what was changed on this node only."""
         node = self._node
-        with node.locked(SyncWork.LOOKING, LOCK_S), Transaction(node, self._report) as transaction:
+        with node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction as transaction:
             for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
-                if self._changes_of(tree) or node.state_of(tree) == "unmounted":
-                    transaction.restore(tree)
-            transaction.prepare(may_overwrite=True)
+                if (self._changes_of(tree) or node.state_of(tree) == "unmounted") and (current := node.current(tree)):
+                    transaction.take(tree, node.ledger[tree.path].version, current)
+            transaction.prepare(may_overwrite=True, keeps_additions=False)
             transaction.commit()
-
-    def _report(self, step: str, **values: Any) -> None:
-        self._on_step(step, self._node.me, values)
 
     # -- what is published ------------------------------------------------------------------------------------------
 
@@ -98,26 +100,30 @@ class Publication:
             with node.failing(tree.path):
                 names = [entry.name for entry in live.place.iterdir()] if live.place.exists() else []
             changes = {name: ChangeKind.ADDED for name in names if not trees.is_excluded(live.patterns, name)}
-        if changes:
-            shown = first_of(changes, _SHOWN)
-            self._report("changes", path=tree.path, count=len(changes), changes=shown, is_first=is_first)
+        report_changes(self._all.report, tree, changes, is_first=is_first)
         return changes
 
-    def _snapshot(self, transaction: Transaction, version: Version) -> None:
-        node, found = self._node, {}
+    def _snapshot(self) -> None:
+        node = self._node
+        found = []
         for tree in self._trees:
+            node.tidy(tree)
             record = node.ledger[tree.path]
             if record.version and (loss := tree.live.loss(record)) and "empty" not in self._request.accept:
                 raise SYNC_SOURCE_LOST.error(path=tree.path, state=loss, me=node.me, accept="empty")
-            is_stale = self._is_stale(tree)
+            is_stale = self._all.is_stale(tree)
             if (changes := self._changes_of(tree)) or is_stale:
-                found[tree.path] = changes
-        for path, changes in found.items():
-            delta = changes if node.ledger[path].version else None
-            transaction.snapshot(node.trees[path], self._offer(path, version, delta, len(changes)), delta)
+                found.append((tree, changes))
+        for tree, changes in found:
+            version = self._all.next_version(tree, len(changes))
+            self._all.offer(tree, version, self._all.transaction.snapshot(tree, version, changes))
 
-    def _rewind(self, transaction: Transaction, version: Version) -> None:
-        node, number = self._node, self._request.version
+    def _goals(self) -> dict[str, Version]:
+        """The version to which a rollback takes each path that it changes."""
+        node = self._node
+        number = self._request.version
+        for tree in self._trees:
+            node.tidy(tree)
         # An old certificate is of no use to somebody who only wants his pages back.
         named = [tree for tree in self._trees if self._request.paths or not tree.config.certbot]
         histories = {tree.path: history for tree in named if (history := node.ledger[tree.path].history)}
@@ -135,163 +141,66 @@ class Publication:
             if goal is None:
                 raise NO_SUCH_VERSION.error(version=number, previous=not number, path=path, me=node.me)
             goals[path] = goal
-        for path, goal in goals.items():
-            tree = node.trees[path]
-            if undone := [one for one in histories[path] if one > goal]:
-                self._is_stale(tree)
-                node.refresh(tree, scan=tree.live.is_blind)
-                with node.failing(path):
-                    changes = tree.store.changed_by(undone)
-                self._report("rewinding", path=path, version=goal.number)
-                noted = replace(version, note=version.note or f"rollback to {number or goal.number}")
-                transaction.rewind(tree, self._offer(path, noted, changes, len(changes)), undone, changes)
+        return {path: goal for path, goal in goals.items() if goal != histories[path][-1]}
 
-    def _is_stale(self, tree: SharedTree) -> bool:
-        """Whether this node lacks the newest version. Raises Refused unless that was accepted."""
-        record = self._node.ledger[tree.path]
-        if record.newest > record.version and "stale" not in self._request.accept:
-            values = {"version": record.version.number, "newest": record.newest.number, "origin": record.newest.node}
-            raise SYNC_STALE.error(path=tree.path, me=self._node.me, accept="stale", **values)
-        return record.newest > record.version
+    def _rewind(self, tree: SharedTree, goal: Version) -> None:
+        node = self._node
+        self._all.is_stale(tree)
+        node.refresh(tree, scan=tree.live.is_blind)
+        record = node.ledger[tree.path]
+        manifest = tree.store.manifest(record, goal)
+        with node.failing(tree.path):
+            changes = manifest.changes_since(tree.store.manifest(record, record.version))
+        self._all.report("rewinding", path=tree.path, version=goal.number)
+        version = self._all.next_version(tree, len(changes))
+        version = replace(version, note=version.note or f"rollback to {self._request.version or goal.number}")
+        self._all.transaction.take(tree, version, manifest)
+        self._all.offer(tree, version, manifest)
 
-    def _offer(self, path: str, version: Version, changes: Changes | None, count: int) -> Version:
-        version = replace(version, parent_ns=self._node.ledger[path].version.at_ns, changes=count)
-        self._offers[path] = version, changes
-        return version
+    # -- whether it stands ------------------------------------------------------------------------------------------
 
-    # -- how all nodes get it ---------------------------------------------------------------------------------------
+    def _guarded(self) -> list[SharedTree]:
+        """The offered paths that can go back. A new certificate is never the worse one."""
+        if "unhealthy" in self._request.accept:
+            return []
+        offered = (tree for tree in self._trees if tree.path in self._all.offers)
+        return [tree for tree in offered if self._node.ledger[tree.path].version and not tree.config.certbot]
 
-    def _lead(self, fill: Callable[[Transaction, Version], None]) -> None:
-        node, request = self._node, self._request
-        with ExitStack() as locks:
-            until_s = time.monotonic() + _RESTART_S * node.settings.slack
-            while (obstacle := self._lock_all(locks)) is not None:
-                locks.close()
-                if time.monotonic() > until_s:
-                    raise obstacle
-                time.sleep(_AGAIN_S)
-            known = (record.newest for record in node.ledger.records.values())
-            node.pending = version = next_version(known, time.time_ns(), node.me, request.by, request.note)
-            transaction = locks.enter_context(Transaction(node, self._report))
-            fill(transaction, version)
-            if not self._offers:
-                self._report("unchanged", version=max(node.versions().held.values(), default=Version()).number)
-                return
-            self._prepare_all(transaction)
-            self._members()
-            self._commit_all(transaction, version)
+    def _run_checks(self, within_s: float = 0) -> ResultsByNode:
+        names = [name for name in self._all.holders() if name not in self._all.outdated()]
+        return self._all.ask(names, RunChecks(within_s), partial(self._node.run_checks, within_s))
 
-    def _members(self) -> frozenset[str]:
-        """The view. farmd may be restarting, so this waits for a moment."""
-        if not self._wait_for(lambda: bool(self._node.members)):
-            raise SYNC_NO_QUORUM.error(me=self._node.me)
-        return self._node.members
+    def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckedNow] | None:
+        """A node, and a check that the commit has broken there."""
+        if not any(before.values()):
+            return None
+        if any(tree.config.reload for tree in guarded):
+            time.sleep(_SIGNAL_S)
+        with suppress(FarmError):  # A node that cannot be asked proves nothing against the version.
+            if found := newly_failing(before, self._run_checks()):
+                self._on_step("check-fails", found[0], _words(found[1]))
+                return newly_failing(before, self._run_checks(_RECOVERS_S))
+        return None
 
-    def _wait_for(self, condition: Callable[[], bool]) -> bool:
-        until_s = time.monotonic() + _LEAVES_S * self._node.settings.slack
-        while not (is_so := condition()) and time.monotonic() < until_s:
-            time.sleep(_POLL_S)
-        return is_so
+    def _undo(self, guarded: list[SharedTree], version: Version, name: str, failing: CheckedNow) -> FarmError:
+        """Roll back, and return the command's error."""
+        values = {"version": version.number, "peer": name, **_words(failing)}
+        note = f"undoes {version.number}: check {failing['check']} failed on {name}"
+        request = SyncRequest([tree.path for tree in guarded], note=note, by=self._request.by)
+        try:
+            Publication(self._node, request, self._on_step).roll_back(only=version)
+        except FarmError as error:
+            return SYNC_NOT_UNDONE.error(cause=error.cause, **values)
+        undone = SYNC_UNDONE.error(**values)
+        self._node.emit("sync.undone", f"{undone.subject}: {undone.cause}", values)
+        return undone
 
-    def _lock_all(self, locks: ExitStack) -> FarmError | None:
-        """Returns what may pass in a moment: a node has died, or its agent restarts with a new configuration."""
-        node, members = self._node, self._members()
-        self._channels.clear()
-        self._answers.clear()
-        for name in sorted(members):
-            if name == node.me:
-                locks.enter_context(node.locked(SyncWork.PUBLISHING, LOCK_S))
-                continue
-            try:
-                self._channels[name] = channel = locks.enter_context(node.dial(name))
-                self._answers |= self._gather({name: partial(channel.ask, calls.LockNode(SyncWork.PUBLISHING))})
-            except FarmError as error:
-                if not SYNC_UNREACHABLE.matches(error):
-                    raise
-                if name not in node.settings.witnesses:
-                    return error
-        for name, answer in self._answers.items():
-            theirs = answer.versions
-            node.ledger.hear(theirs.newest)
-            for tree in self._trees:
-                if node.settings.holds(name, tree.config) and tree.path not in theirs.held:
-                    return SYNC_FAILED.error(path=tree.path, me=name, cause="its configuration lacks this path")
-        # A node that has joined meanwhile may have asked the others before they were locked.
-        return None if self._members() <= members else SYNC_BUSY.error(me=node.me, work="nodes that join")
 
-    def _prepare_all(self, transaction: Transaction) -> None:
-        node, may_overwrite = self._node, "overwrite" in self._request.accept
-        offers = {}
-        for path, (version, changes) in self._offers.items():
-            with node.failing(path):
-                owners = copying.owners_of(node.trees[path].store.tree, changes)
-            offers[path] = calls.NewVersion(version, changes, owners)
-        work: dict[str, Callable[[], Any]] = {node.me: partial(transaction.prepare, may_overwrite=may_overwrite)}
-        for name, answer in list(self._answers.items()):
-            held = answer.versions.held
-            is_level = all(held[path] == node.ledger[path].version for path in self._offers if path in held)
-            if is_level and answer.is_ready:
-                work[name] = partial(self._ask, name, calls.PrepareVersions(offers, may_overwrite))
-            else:
-                self._on_step("skipped", name, {"is_gone": False})
-        prepared = self._gather(work)
-        self._answers = {name: answer for name, answer in self._answers.items() if name in prepared}
+def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is_first: bool) -> None:
+    """Say what a command changes, if anything."""
+    if changes:
+        report("changes", path=tree.path, count=len(changes), changes=first_of(changes, _SHOWN), is_first=is_first)
 
-    def _commit_all(self, transaction: Transaction, version: Version) -> None:
-        node, failures = self._node, {}
-        newest = {path: offer[0] for path, offer in self._offers.items()}
 
-        def commit(name: str) -> None:
-            try:
-                transaction.commit() if name == node.me else self._ask(name, calls.CommitVersions())
-            except FarmError as error:
-                failures[name] = error
-            else:
-                if name not in node.settings.witnesses:
-                    self._on_step("switched", name, {"version": version.number})
-
-        self._gather({name: partial(commit, name) for name in (node.me, *self._answers)})
-        if failures.keys() >= {node.me, *self._answers} and node.ledger[next(iter(newest))].version != version:
-            raise failures[node.me]
-        node.ledger.hear(dict.fromkeys(newest, version))
-        for name in self._channels.keys() - self._answers.keys():  # They must give their clients away now.
-            self._gather({name: partial(self._ask, name, calls.ExchangeVersions(newest))}, is_needed=False)
-        data = {"version": version.number, "paths": list(newest), "by": version.by}
-        node.emit("sync.published", f"version {version.number} of {', '.join(newest)} is published", data)
-        for name, error in failures.items():
-            try:
-                self._excuse(name, error)
-            except FarmError:
-                raise SYNC_INCOMPLETE.error(version=version.number, peer=name, cause=error.cause) from error
-        self._report("published", version=version.number, paths=list(newest))
-
-    def _ask(self, name: str, call: calls.SyncPeerCall[Any]) -> None:
-        self._channels[name].ask(call, on_step=lambda one: self._on_step(one.step, name, one.values))
-
-    def _gather(self, work: dict[str, Callable[[], Any]], *, is_needed: bool = True) -> dict[str, Any]:
-        """Run one call for each node at once. Returns the results of the nodes that have not left the view."""
-        running: dict[str, Future[Any]] = {name: in_thread(call) for name, call in work.items()}
-        while wait(running.values(), _POLL_S).not_done:
-            for name in (name for name in running if name in self._channels and self._is_gone(name)):
-                self._channels[name].cut()
-        results = {}
-        for name, future in running.items():
-            try:
-                results[name] = future.result()
-            except FarmError as error:
-                if is_needed:
-                    self._excuse(name, error)
-        return results
-
-    def _is_gone(self, name: str) -> bool:
-        return bool(members := self._node.members) and name not in members
-
-    def _excuse(self, name: str, error: FarmError) -> None:
-        """Go on without a node whose connection has failed, if it leaves the view. Else raise `error`."""
-        if not SYNC_UNREACHABLE.matches(error) or error.values["peer"] != name:
-            raise error
-        self._channels.pop(name, None)
-        if name not in self._node.settings.witnesses:
-            if not self._wait_for(partial(self._is_gone, name)):
-                raise error
-            self._on_step("skipped", name, {"is_gone": True})
+def _words(result: CheckedNow) -> dict[str, Any]:
+    return {"module": result["module"], "check": result["check"], "said": result["said"]}

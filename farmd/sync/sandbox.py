@@ -14,7 +14,7 @@ import struct
 import subprocess
 import threading
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import Future
 from pathlib import Path
 from typing import TypeVar
 
@@ -26,7 +26,6 @@ from farmd.base.terminal import printable
 _T = TypeVar("_T")
 
 COMMAND_S = 60.0
-_TICK_S = 1.0
 _SAID_BYTES = 1000
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
@@ -52,22 +51,17 @@ def in_thread(work: Callable[[], _T]) -> Future[_T]:
     return result
 
 
-def confined(
-    work: Callable[[], _T], *writable: Path, exchanges_in: Path | None = None, tick: Callable[[], None] = lambda: None
-) -> _T:
+def confined(work: Callable[[], _T], *writable: Path, exchanges_in: Path | None = None) -> _T:
     """Return what `work` returns. It can write only below `writable`, if the kernel has Landlock.
 
-    It may also exchange directories in `exchanges_in`. `tick` is called each second meanwhile, and must not raise.
+    It may also exchange directories in `exchanges_in`.
     """
 
     def run() -> _T:
         _restrict(writable, exchanges_in)
         return work()
 
-    result = in_thread(run)
-    while wait([result], _TICK_S).not_done:
-        tick()
-    return result.result()
+    return in_thread(run).result()
 
 
 def _restrict(writable: Sequence[Path], exchanges_in: Path | None) -> None:

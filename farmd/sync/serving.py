@@ -6,18 +6,18 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
-from functools import partial
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message
+from farmd.compat import sync_peers
 from farmd.findings.catalogue.sync import NO_SUCH_VERSION, NOT_SHARED, SYNC_BUSY, SYNC_FAILED
-from farmd.sync import copying, wire
 from farmd.sync import peer_calls as calls
+from farmd.sync import wire
+from farmd.sync.coordinator import LOCK_S
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
-from farmd.sync.publication import LOCK_S
 from farmd.sync.transaction import Transaction
 from farmd.sync.versions import PeerVersions, Version
 
@@ -59,7 +59,10 @@ class _PeerCall:
         try:
             with self._held:
                 while request["ask"] not in (calls.FetchVersion.NAME, calls.UnlockNode.NAME):
-                    self._channel.send(self._answer(request))
+                    if request["ask"] == calls.FetchBlobs.NAME:
+                        self._send_blobs(from_json(calls.FetchBlobs, request))
+                    else:
+                        self._channel.send(self._answer(request))
                     request = self._channel.receive()
             if request["ask"] == calls.FetchVersion.NAME:
                 self._fetch(from_json(calls.FetchVersion, request))
@@ -72,12 +75,18 @@ class _PeerCall:
             match call := calls.SyncPeerCall[Any].decode(request):
                 case calls.ExchangeVersions():
                     return call.reply(self._hear(call))
+                case calls.RunChecks():
+                    return call.reply(self._node.run_checks(call.within_s))
                 case calls.LockNode():
                     return call.reply(self._lock(call.work))
                 case calls.GetChanges() if self._transaction is not None:
-                    return call.reply(self._offer(self._tree(call.path), call.since))
+                    return call.reply(self._offer(self._tree(call.path), call))
                 case calls.PrepareVersions() if self._transaction is not None:
                     self._prepare(self._transaction, call)
+                case calls.SwitchTentatively() if self._transaction is not None:
+                    self._transaction.switch_tentatively()
+                case calls.RevertSwitch() if self._transaction is not None:
+                    self._transaction.revert()
                 case calls.CommitVersions() if self._transaction is not None:
                     self._commit(self._transaction)
                 case _:
@@ -105,7 +114,7 @@ class _PeerCall:
         is_leader = work is SyncWork.PUBLISHING
         for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
             if is_leader and node.work is SyncWork.CATCHING_UP:
-                return calls.LockAnswer(node.versions(), is_ready=False)
+                return calls.LockAnswer(node.versions(), is_ready=False, has_packs=True)
             try:
                 self._held.enter_context(node.locked(work, _SERVE_S))
                 break
@@ -114,18 +123,20 @@ class _PeerCall:
                     raise
         self._transaction = self._held.enter_context(Transaction(node, self._report))
         is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in node.trees.values())
-        return calls.LockAnswer(node.versions(), is_ready)
+        return calls.LockAnswer(node.versions(), is_ready, has_packs=True)
 
     def _report(self, step: str, **values: Any) -> None:
         self._channel.send(to_json(wire.PeerStep(step, values)))
 
-    def _offer(self, tree: SharedTree, since: Version) -> calls.ChangesSince:
-        self._node.tidy(tree)
-        history = self._node.ledger[tree.path].history
-        with self._node.failing(tree.path):
-            changes = tree.store.changed_by(one for one in history if one > since) if since in history else None
-            owners = copying.owners_of(tree.store.tree, changes)
-        return calls.ChangesSince(history, changes, owners)
+    def _offer(self, tree: SharedTree, call: calls.GetChanges) -> calls.ChangesSince:
+        node = self._node
+        node.tidy(tree)
+        history = node.ledger[tree.path].history
+        current = node.current(tree)
+        if call.has_packs:
+            return calls.ChangesSince(history, None, {}, current.text() if current else "")
+        with node.failing(tree.path):
+            return calls.ChangesSince(history, None, sync_peers.unpack(node, tree, current))
 
     def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
         node = self._node
@@ -133,8 +144,8 @@ class _PeerCall:
             node.pending = self._versions[path] = new.version
             if (tree := node.trees.get(path)) is not None:
                 node.refresh(tree, scan=tree.live.is_blind)
-                transaction.receive(tree, self._channel.peer, new, is_exact=True)
-        transaction.prepare(may_overwrite=call.may_overwrite)
+                transaction.receive(tree, self._channel.peer, new)
+        transaction.prepare(may_overwrite=call.may_overwrite, keeps_additions=not call.may_overwrite)
 
     def _commit(self, transaction: Transaction) -> None:
         try:
@@ -142,8 +153,21 @@ class _PeerCall:
         finally:
             self._node.ledger.hear(self._versions)
 
-    def _fetch(self, call: calls.FetchVersion) -> None:
+    def _send_blobs(self, call: calls.FetchBlobs) -> None:
         """The caller, or the publication that it takes part in, holds our lock. So the store stands still."""
+        try:
+            with self._node.failing(call.path):
+                lengths, pieces = self._tree(call.path).store.packs.read_many(call.digests)
+        except FarmError as error:
+            self._channel.send(error)
+            return
+        self._channel.allow_stalls()
+        self._channel.send(call.reply(lengths))
+        for piece in pieces:
+            self._channel.write(piece)
+
+    def _fetch(self, call: calls.FetchVersion) -> None:
+        """For release f4aa1ade."""
         node = self._node
         try:
             tree, version = self._tree(call.path), call.version
@@ -152,9 +176,4 @@ class _PeerCall:
         except FarmError as error:
             self._channel.send(error)
             return
-        only = copying.selection(tree.store.tree, call.changes)
-        self._channel.send(call.reply(only))
-        make = partial(copying.engine, tree.store.tree, f"{tree.path} on {node.me}", only, tree.live.patterns)
-        with closing(make(renumbering=call.renumbering)) as run:
-            fd = self._channel.for_engine()
-            run.source(fd, fd)
+        sync_peers.send(node, tree, self._channel, call)

@@ -30,6 +30,9 @@ class SyncSettings:
     socket: str
     port: int = SYNC_PORT
     slack: int = 1
+    seed: str = ""
+    """The secret of the checksums, so that nobody can write two files with the same one. It goes with `folder`."""
+    api_socket: str = ""
     stamp: str = ""
     """Differs after an upgrade, and with other keys."""
 

@@ -2,21 +2,21 @@
 """Takes one node's paths to other versions: fill the store, stage, validate, commit, switch, reload.
 
 All that can fail for want of room, or for what the files say, comes before the commit, and changes nothing that
-programs see.
+programs see. A deployment switches *tentatively*, before the commit: whatever ends it early takes the node back.
 """
 
 from __future__ import annotations
 
-import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
+from farmd.compat import sync_peers
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
     SYNC_EXCLUSION_LOST,
@@ -24,24 +24,30 @@ from farmd.findings.catalogue.sync import (
     SYNC_FIRST_CONFLICT,
     SYNC_INVALID,
 )
-from farmd.sync import copying, trees
+from farmd.sync import trees
 from farmd.sync.changes import (
     ChangeKind,
     Changes,
-    above,
+    inverted,
     is_within,
     merged,
     overwritten,
     readable,
     significant,
     some_names,
+    staying,
     whole,
 )
+from farmd.sync.comparing import compare
+from farmd.sync.fetching import fetch
+from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode
-from farmd.sync.peer_calls import FetchVersion, NewVersion
+from farmd.sync.peer_calls import NewVersion
+from farmd.sync.recording import TreeRecorder
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
-from farmd.trees.checksum import Difference, PassMode
+
+_REPORT_S = 1.0
 
 
 class ReportStep(Protocol):
@@ -51,17 +57,31 @@ class ReportStep(Protocol):
         """`values` are plain JSON values."""
 
 
+class _ByteCounter:
+    def __init__(self, report: ReportStep, path: str) -> None:
+        self._report = partial(report, "copying", path=path)
+        self._due_s = time.monotonic() + _REPORT_S
+        self.bytes = 0
+
+    def count(self, more: int) -> None:
+        self.bytes += more
+        if (now_s := time.monotonic()) > self._due_s:
+            self._due_s = now_s + _REPORT_S
+            self._report(bytes=self.bytes)
+
+
 @dataclass(slots=True)
 class _PathPlan:
     tree: SharedTree
     version: Version
-    changes: Changes | None
-    """The names at which the store's tree was changed; None: anywhere."""
-    is_live: bool = False
-    """The version is a copy of this node's directory, so there is nothing to switch."""
-    began_ns: int = field(default_factory=lambda: time.time_ns() - trees.TICK_NS)
+    manifest: Manifest
+    site: str | None = None
+    """See `NewVersion`."""
+    recorded_ns: int = 0
+    """Not 0: the version is this node's directory as of then, so there is nothing to switch."""
     todo: Changes = field(default_factory=dict)
     lost: Changes = field(default_factory=dict)
+    staying: Changes = field(default_factory=dict)
     kept: Path | None = None
 
 
@@ -69,220 +89,246 @@ class Transaction:
     """Use it under the node's lock, in a `with` block. Its methods raise FarmError."""
 
     def __init__(self, node: SyncNode, report: ReportStep) -> None:
-        self._node, self._report = node, report
+        self._node = node
+        self._report = report
         self._plans: list[_PathPlan] = []
+        self._touched: list[SharedTree] = []
+        self._has_switched = False
         self._is_committed = False
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        # After an error here, the next look at the files tries again.
+        with suppress(FarmError):
+            self.revert()
         self._node.ended_s = time.monotonic()
-        for plan in () if self._is_committed else self._plans:
-            with suppress(OSError, FarmError):  # The next look at the files tries again.
-                if plan.kept is not None:
+        for plan in () if self._has_switched or self._is_committed else self._plans:
+            if plan.kept is not None:
+                with suppress(OSError):
                     trees.remove(plan.kept.parent, plan.kept.name)
-                self._node.tidy(plan.tree)
+        for tree in () if self._is_committed else self._touched:
+            with suppress(FarmError):
+                self._node.tidy(tree)
 
     # -- where the version comes from -------------------------------------------------------------------------------
 
-    def snapshot(self, tree: SharedTree, version: Version, changes: Changes | None) -> None:
-        """From this node's directory."""
+    def take(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
+        """From this node's store."""
+        self._touch(tree)
+        self._plans.append(_PathPlan(tree, version, manifest, site))
+
+    def snapshot(self, tree: SharedTree, version: Version, changes: Changes) -> Manifest:
+        """From this node's directory, which has these changes."""
+        began_ns = time.time_ns() - trees.TICK_NS
+        base = self._node.current(tree)
         with self._node.failing(tree.path):
             tree.live.locate()
-            for old, new in tree.live.lost_exclusions(changes or {}):  # A rollback would delete it on all nodes.
+            for old, new in tree.live.lost_exclusions(base, changes) if base else ():  # A rollback would delete it.
                 raise SYNC_EXCLUSION_LOST.error(path=tree.path, old=readable(old), new=readable(new))
-            self._begin(_PathPlan(tree, version, changes, is_live=True))
-            self._copy(tree, tree.live.real, changes)
-            trees.flush(tree.store.tree, trees.covered(tree.store.tree, changes))
+        manifest = self.record(tree, tree.live.real, lambda one: one.changed(base, changes) if base else one.whole())
+        self._plans.append(_PathPlan(tree, version, manifest, recorded_ns=began_ns))
+        return manifest
 
-    def rewind(self, tree: SharedTree, version: Version, undone: list[Version], changes: Changes) -> None:
-        """From this node's history, without the latest versions `undone`. They have made these `changes`."""
+    def record(self, tree: SharedTree, source: Path, read: Callable[[TreeRecorder], Manifest]) -> Manifest:
+        """Read a directory into the store."""
+        self._touch(tree)
+        count = _ByteCounter(self._report, tree.path).count
+        recorder = TreeRecorder(tree.store.packs, source, tree.path, tree.live.patterns, count)
         with self._node.failing(tree.path):
-            self._begin(_PathPlan(tree, version, changes))
-            self._copy(tree, tree.store.before, changes)
-            for one in reversed(undone):
-                self._copy(tree, *tree.store.undo_of(one))
-            trees.flush(tree.store.tree, trees.covered(tree.store.tree, changes))
+            manifest = confined(partial(read, recorder), tree.store.folder)
+            tree.store.packs.drain()
+        return manifest
 
-    def restore(self, tree: SharedTree) -> None:
-        """The version that this node has already."""
-        tree.is_untidy = True
-        self._plans.append(_PathPlan(tree, self._node.ledger[tree.path].version, {}))
-
-    def receive(self, tree: SharedTree, peer: str, offer: NewVersion, *, is_exact: bool) -> None:
-        """From another node. `is_exact`: the offer's changes are those of one publication, which is under way."""
-        node, store, changes = self._node, tree.store, offer.changes
-        pull = partial(self._pull, tree, peer, offer.version, copying.renumbered(offer.owners, tree.path, node.me))
+    def receive(self, tree: SharedTree, peer: str, offer: NewVersion) -> None:
+        """From another node. The thread that reads the peer can write only to the store."""
+        node = self._node
+        old = node.current(tree)
+        self._touch(tree)
         with node.failing(tree.path):
-            if not node.ledger[tree.path].version:
-                changes = None
-                self._begin(_PathPlan(tree, offer.version, None))
-                tree.live.locate()
-                if trees.has_entries(tree.live.real, tree.live.patterns):  # They need not cross the network.
-                    self._copy(tree, tree.live.real, None)
-            else:
-                if changes is None or (changes and not is_exact):
-                    changes = copying.changes_of(pull(changes, PassMode.VERIFY), store.tree)
-                self._begin(_PathPlan(tree, offer.version, changes))
-                copying.seed(store.before, store.tree, changes)
-            if changes is None or changes:
-                pull(changes, PassMode.COPY)
-                if wrong := whole(copying.changes_of(pull(changes, PassMode.VERIFY), store.tree)):
-                    cause = f"its copy differs from that of {peer}: {some_names(wrong)}"
-                    raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=cause)
-            trees.flush(store.tree, trees.covered(store.tree, changes))
+            if not offer.root:  # Release f4aa1ade.
+                self.take(tree, offer.version, sync_peers.receive(node, tree, peer, offer, old))
+                return
+            tree.live.locate()
+            if old is None and trees.has_entries(tree.live.real, tree.live.patterns):
+                self.record(tree, tree.live.real, TreeRecorder.whole)  # These need not cross the network.
+                tree.store.has_garbage = True
+            new = Manifest.from_text(tree.store.packs, offer.root)
+            counter = _ByteCounter(self._report, tree.path)
+            with node.dial(peer) as channel:
+                confined(partial(fetch, channel, tree.path, new, old, counter.count), tree.store.folder)
+        self._report("received", path=tree.path, bytes=counter.bytes)
+        self.take(tree, offer.version, new, offer.site)
 
-    def _begin(self, plan: _PathPlan) -> None:
-        plan.tree.is_untidy = True
-        self._plans.append(plan)
-        if plan.changes is not None:
-            plan.tree.store.begin(plan.version, plan.changes)
+    def _touch(self, tree: SharedTree) -> None:
+        tree.is_untidy = True
+        self._touched.append(tree)
 
-    def _copy(self, tree: SharedTree, source: Path, changes: Changes | None) -> None:
-        if changes is None or changes:
-            copying.copy(source, tree.store.tree, changes, tree.path, tree.live.patterns, self._progress(tree))
+    # -- how it gets ready ------------------------------------------------------------------------------------------
 
-    def _progress(self, tree: SharedTree) -> Callable[[int], None]:
-        return lambda count: self._report("copying", path=tree.path, bytes=count)
+    def prepare(self, *, may_overwrite: bool, keeps_additions: bool) -> None:
+        """Stage the versions, and validate them. `keeps_additions`: see `changes.staying`."""
+        node = self._node
+        for plan in self._plans:
+            with node.failing(plan.tree.path):
+                old = node.current(plan.tree)
+                if not plan.recorded_ns:
+                    _compare(plan, old, keeps_additions=keeps_additions)
+                    self._stage(plan, may_overwrite=may_overwrite, is_first=old is None)
+                plan.tree.store.packs.seal()
+                _flush_own(plan, is_first=old is None)
+        if validated := [plan.tree for plan in self._plans if plan.tree.config.validate]:
+            with node.failing(validated[0].path):
+                previews = [mount for plan in self._plans for mount in _preview(plan)]
+            for tree in validated:
+                if said := run_command(tree.config.validate, tree.live.place, previews):
+                    raise SYNC_INVALID.error(path=tree.path, command=tree.config.validate, me=node.me, said=said)
 
-    def _pull(
-        self,
-        tree: SharedTree,
-        peer: str,
-        version: Version,
-        renumbering: copying.Renumbering,
-        changes: Changes | None,
-        mode: PassMode,
-    ) -> list[Difference]:
-        """One pass of the engine from the peer's store to ours. The thread that reads the peer can write only there."""
-        root, patterns = tree.store.tree, tree.live.patterns
-        with self._node.dial(peer) as channel:
-            only = channel.ask(FetchVersion(tree.path, version, changes, renumbering))
-            with closing(copying.engine(root, f"{tree.path} on {self._node.me}", only, patterns, mode)) as run:
-                fd = channel.for_engine()
-                try:
-                    confined(partial(run.target, fd, fd), root, tick=copying.ticker(run, self._progress(tree)))
-                except FarmError:
-                    channel.cut()
-                    raise
-                if mode is PassMode.COPY:
-                    self._report("received", path=tree.path, bytes=run.progress().bytes_received)
-                    copying.refuse_uncopied(run.findings(), tree.path)
-                    return []
-                return list(run.findings())
+    def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
+        node = self._node
+        tree = plan.tree
+        if plan.lost and not may_overwrite:
+            kind = SYNC_FIRST_CONFLICT if is_first else SYNC_CONFLICT
+            names = some_names(plan.lost)
+            raise kind.error(path=tree.path, me=node.me, names=names, kept=node.settings.kept, accept="overwrite")
+        plan.kept = node.keep(tree, tree.live.real, plan.lost)
+        node.clear_stage(tree)
+        if plan.todo:
+            files = node.extractor(tree, plan.manifest, _ByteCounter(self._report, tree.path).count)
+            renames = tree.stage.build(plan.todo, files, has_clients=plan.site is None)
+            if renames > 1 and plan.site is None:
+                self._report("piecewise", path=tree.path, count=renames)
 
     # -- how it gets into use ---------------------------------------------------------------------------------------
 
-    def prepare(self, *, may_overwrite: bool) -> None:
-        """Stage the versions, and validate them."""
-        for plan in self._plans:
-            with self._node.failing(plan.tree.path):
-                if not plan.is_live:
-                    self._stage(plan, may_overwrite)
-                _flush_own(plan)
-        for plan in (plan for plan in self._plans if plan.tree.config.validate):
-            tree, command = plan.tree, plan.tree.config.validate
-            with self._node.failing(tree.path):
-                previews = [mount for each in self._plans for mount in _preview(each.tree)]
-                try:
-                    said = run_command(command, tree.live.place, previews)
-                finally:
-                    for each in self._plans:
-                        _end_preview(each.tree, previews)
-            if said:
-                raise SYNC_INVALID.error(path=tree.path, command=command, me=self._node.me, said=said)
+    def switch_tentatively(self) -> None:
+        """Switch and reload, while the ledger keeps the old version. After an error, only `revert` may follow."""
+        node = self._node
+        if self._has_switched:
+            return
+        with node.switching:
+            with node.failing("sync"):
+                node.ledger.update({plan.tree.path: _unswitched(plan) for plan in self._plans})
+            for plan in self._plans:
+                plan.tree.is_tentative = True
+            self._switch()
+            failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
+        self._refuse_unreloaded(failed)
 
-    def _stage(self, plan: _PathPlan, may_overwrite: bool) -> None:
-        node, tree, live = self._node, plan.tree, plan.tree.live
-        live.locate()
-        if plan.changes is None:
-            plan.todo = trees.compare(live.real, tree.store.tree, None, live.patterns)
-            plan.lost = {n: kind for n, kind in significant(plan.todo).items() if n and kind is not ChangeKind.ADDED}
-        else:
-            plan.todo = trees.compare(live.real, tree.store.tree, merged(plan.changes, live.local), live.patterns)
-            plan.lost = overwritten(live.local, plan.todo)
-        if plan.lost and not may_overwrite:
-            kind, names = SYNC_CONFLICT if plan.changes is not None else SYNC_FIRST_CONFLICT, some_names(plan.lost)
-            raise kind.error(path=tree.path, me=node.me, names=names, kept=node.settings.kept, accept="overwrite")
-        plan.kept = node.keep(tree, live.real, plan.lost)
-        node.clear_stage(tree)
-        if plan.todo and len(units := live.stage(plan.todo, self._progress(tree))) > 1:
-            self._report("piecewise", path=tree.path, count=len(units))
+    def revert(self) -> None:
+        """Undo `switch_tentatively`, if that has begun. No commit may follow."""
+        node = self._node
+        if not (switched := [plan for plan in self._plans if plan.tree.is_tentative]):
+            return
+        with node.switching:
+            for plan in switched:
+                plan.tree.is_tentative = False
+                if plan.todo and (old := node.current(plan.tree)):
+                    with suppress(OSError):  # `tidy` makes what is left from the store.
+                        plan.tree.stage.switch_back(old)
+            for plan in switched:
+                node.tidy(plan.tree)
+            failed = [plan.tree for plan in switched if node.reload(plan.tree)]
+        self._refuse_unreloaded(failed)
 
     def commit(self) -> None:
         """Switch and reload. If this raises, the node is left with the old versions, or goes on to the new ones."""
         node = self._node
+        failed = []
         with node.switching:
             with node.failing("sync"):
-                node.ledger.update({plan.tree.path: self._record(plan) for plan in self._plans})
+                for plan in self._plans:
+                    plan.tree.store.packs.commit()
+                node.ledger.update({plan.tree.path: self._fields(plan) for plan in self._plans})
             self._is_committed = True
             for plan in self._plans:
-                plan.tree.has_switched = True
-                plan.tree.live.assume_equal()
-                if plan.todo:
-                    with node.failing(plan.tree.path):
-                        plan.tree.live.switch(plan.todo, partial(self._keep_late, plan.tree))
-                if plan.lost:
-                    node.emit_kept(plan.tree, plan.lost, plan.kept)
-            failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
-        for plan in (plan for plan in self._plans if plan.lost):
-            with suppress(FarmError):
-                self._report("kept", path=plan.tree.path, count=len(plan.lost), folder=str(plan.kept or ""))
-        for plan in (plan for plan in self._plans if plan.todo):
-            with suppress(FarmError, OSError):  # The stage stays until `tidy` succeeds in this.
-                if data := node.set_aside(plan.tree):
-                    self._report("set-aside", **data)
-        for tree in failed:
-            raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"`{tree.config.reload}`: {tree.cause}")
+                plan.tree.is_tentative = False
+                plan.tree.live.local = plan.staying  # What has happened since the last `refresh` is still noticed.
+            if not self._has_switched:
+                self._switch()
+                failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
+        for plan in self._plans:
+            with suppress(FarmError, OSError):  # The stage stays until `tidy` has set aside what is in it.
+                self._report_leftovers(plan)
+        self._refuse_unreloaded(failed)
 
-    def _record(self, plan: _PathPlan) -> dict[str, Any]:
-        tree, history = plan.tree, self._node.ledger[plan.tree.path].history
-        if plan.version not in history:
-            history = (*history, plan.version)[-1 - tree.config.keep :]
-        return {
-            "history": history,
-            "unswitched": plan.todo,
-            "owes_reload": True,
-            "since_ns": plan.began_ns if plan.is_live else 0,
+    def _switch(self) -> None:
+        node = self._node
+        self._has_switched = True
+        for plan in self._plans:
+            tree = plan.tree
+            tree.has_switched = True
+            if plan.todo:
+                with node.failing(tree.path):
+                    tree.stage.switch(node.extractor(tree, plan.manifest), partial(node.keep_displaced, tree))
+            if plan.lost:
+                node.emit_kept(tree, plan.lost, plan.kept)
+
+    def _refuse_unreloaded(self, failed: list[SharedTree]) -> None:
+        for tree in failed:
+            raise SYNC_FAILED.error(path=tree.path, me=self._node.me, cause=f"`{tree.config.reload}`: {tree.cause}")
+
+    def _report_leftovers(self, plan: _PathPlan) -> None:
+        path = plan.tree.path
+        if plan.lost:
+            self._report("kept", path=path, count=len(plan.lost), folder=str(plan.kept or ""))
+        if own := significant(plan.staying):
+            self._report("staying", path=path, names=some_names(own))
+        if mounted := plan.tree.stage.outdated_mounts():
+            data = {"path": path, "names": some_names(mounted)}
+            text = f"a program has mounted {data['names']} of {path}, and sees an earlier version until it is restarted"
+            self._node.emit("sync.mount_outdated", text, data)
+            self._report("mount-outdated", **data)
+        if plan.todo and (data := self._node.set_aside(plan.tree)):
+            self._report("set-aside", **data)
+
+    def _fields(self, plan: _PathPlan) -> dict[str, Any]:
+        """What the commit changes in the ledger."""
+        tree = plan.tree
+        record = self._node.ledger[tree.path]
+        names = plan.manifest.listing(plan.manifest.root)
+        fields = {"unswitched": {}, "owes_reload": False} if self._has_switched else _unswitched(plan)
+        if plan.version not in record.history:
+            tree.store.has_garbage |= len(record.history) > tree.config.keep
+            fields["history"] = (*record.history, plan.version)[-1 - tree.config.keep :]
+            fields["roots"] = (*record.roots, plan.manifest.text())[-1 - tree.config.keep :]
+        return fields | {
             "boot": self._node.boot,
             "mount": tree.live.mount(),
-            "is_empty": not trees.has_entries(tree.store.tree, tree.live.patterns),
+            "is_empty": all(trees.is_excluded(tree.live.patterns, name) for name in names),
         }
 
-    def _keep_late(self, tree: SharedTree, displaced: Path, lost: Changes) -> None:
-        with suppress(FarmError):
-            self._node.emit_kept(tree, lost, self._node.keep(tree, displaced, lost))
+
+def _compare(plan: _PathPlan, old: Manifest | None, *, keeps_additions: bool) -> None:
+    """Find what must be done to the directory, and what that does to its own changes."""
+    live = plan.tree.live
+    live.locate()
+    if old is None:
+        plan.todo = inverted(compare(plan.manifest, live.real, None, live.patterns))
+        plan.lost = {n: kind for n, kind in significant(plan.todo).items() if n and kind is not ChangeKind.ADDED}
+        return
+    changes = plan.manifest.changes_since(old)
+    plan.staying = staying(live.local, changes, plan.site or "", keeps_additions=keeps_additions)
+    local = {name: kind for name, kind in live.local.items() if name not in plan.staying}
+    plan.todo = inverted(compare(plan.manifest, live.real, merged(changes, local), live.patterns))
+    plan.lost = overwritten(local, plan.todo)
 
 
-def _flush_own(plan: _PathPlan) -> None:
+def _unswitched(plan: _PathPlan) -> dict[str, Any]:
+    return {"unswitched": plan.todo, "owes_reload": True, "since_ns": plan.recorded_ns}
+
+
+def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:
     """Make durable what the directory has of the version already. Editors do not, and a power cut would empty it."""
-    live, replaced = plan.tree.live, whole(plan.todo)
-    own = plan.changes if plan.is_live or plan.changes is None else live.local
-    if own != {}:
-        names = trees.covered(plan.tree.store.tree, own)
+    live = plan.tree.live
+    replaced = whole(plan.todo)
+    own = {name: kind for name, kind in live.local.items() if name not in plan.staying}
+    if own or is_first:
+        names = trees.covered(live.real, None if is_first else own, live.patterns)
         trees.flush(live.real, (name for name in names if not is_within(name, replaced)))
         trees.flush(live.real.parent, [""])
 
 
-def _preview(tree: SharedTree) -> Iterator[tuple[Path, Path]]:
-    """The mounts that show the store's tree at the shared path, with this node's excluded entries in it.
-
-    Their mount points in the store do no harm if they stay: whatever reads the store skips excluded names.
-    """
-    root, live = tree.store.tree, tree.live
-    for name, entry in live.excluded_entries():
-        if all(trees.is_directory(root, each) for each in above(name)):
-            trees.remove(root, name)
-            if entry.is_symlink():
-                (root / name).symlink_to(os.readlink(entry.path))
-                continue
-            (root / name).mkdir() if entry.is_dir() else (root / name).touch()
-            yield live.real / name, root / name
-    yield root, live.real
-
-
-def _end_preview(tree: SharedTree, mounts: list[tuple[Path, Path]]) -> None:
-    for _, target in mounts:
-        if target.is_relative_to(tree.store.tree):
-            trees.remove(tree.store.tree, str(target.relative_to(tree.store.tree)))
+def _preview(plan: _PathPlan) -> list[tuple[Path, Path]]:
+    return plan.tree.stage.preview() if plan.todo else [(plan.tree.live.real, plan.tree.live.real)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares, walks and flushes trees on this node. Every function may raise OSError.
+"""Walks, moves and flushes trees on this node. Every function may raise OSError.
 
 Other users may own directories in these trees. So whatever writes opens its directory through no symbolic link.
 """
@@ -11,12 +11,13 @@ import os
 import stat
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from ctypes import c_int64
 from itertools import islice
 from pathlib import Path
 
 from farmd.base import libc
 from farmd.base.files.handles import scoped
-from farmd.sync.changes import ChangeKind, Changes, directories_of, parent_of, whole
+from farmd.sync.changes import Changes, directories_of, parent_of, whole
 from farmd.trees import attributes
 from farmd.trees.beneath import SuppressGone, open_below, remove_at
 from farmd.trees.native import excludes
@@ -25,7 +26,11 @@ Patterns = tuple[str, ...]
 
 TICK_NS = 20_000_000
 """A ctime may be so much older than the clock."""
-_BLOCK_BYTES = 1 << 20
+READING = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOATIME
+WRITE_BEHIND_BYTES = 16 << 20
+"""A writer calls `begin_flush` after so much."""
+_BEGIN_WRITING = 2
+"""SYNC_FILE_RANGE_WRITE."""
 _MOST_FSYNCS = 64
 """Beyond this, one sync of the whole file system is faster. That also waits for what other programs have written."""
 
@@ -85,14 +90,14 @@ def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, o
                     left.append(name)
 
 
-def covered(root: Path, changes: Changes | None) -> Iterator[str]:
+def covered(root: Path, changes: Changes | None, patterns: Patterns = ()) -> Iterator[str]:
     """The names in `root` that a copy of these changes writes to. None: the whole tree."""
     yield from directories_of(changes or {})
     for top in [""] if changes is None else whole(changes):
         if about(root, top) is not None:
             yield top
             if is_directory(root, top):
-                yield from (name for name, _ in walk(root, top))
+                yield from (name for name, _ in walk(root, top, patterns) if not is_excluded(patterns, name))
 
 
 def flush(root: Path, names: Iterable[str]) -> None:
@@ -105,6 +110,12 @@ def flush(root: Path, names: Iterable[str]) -> None:
         if (found := about(root, name)) and (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
             with opened(root, name, os.O_RDONLY | os.O_NONBLOCK) as fd:
                 os.fsync(fd)
+
+
+def begin_flush(fd: int) -> None:
+    """Let the disk begin with what was written to a file, so that the flush at the end has little to wait for."""
+    with suppress(OSError):
+        libc.call("sync_file_range", fd, c_int64(0), c_int64(0), _BEGIN_WRITING)
 
 
 def flush_all(root: Path) -> None:
@@ -144,65 +155,3 @@ def copy_directories(source: Path, target: Path, names: Iterable[str]) -> None:
                 os.mkdir(os.path.basename(name), 0o700, dir_fd=parent)
         with opened(source, name) as old, opened(target, name) as new:
             attributes.apply(new, attributes.read(old, os.fstat(old)))
-
-
-def compare(old: Path, new: Path, suspects: Changes | None, patterns: Patterns, since_ns: int = 0) -> Changes:
-    """How `new` differs from `old` at the names `suspects`; None: anywhere.
-
-    Files with equal size, time, owner and mode are not read if the inode in `new` has not changed since `since_ns`.
-    """
-    found: Changes = {}
-    roots = str(old), str(new)
-    left = [("", True)] if suspects is None else [(n, k is not ChangeKind.PERMISSIONS) for n, k in suspects.items()]
-    while left:
-        name, is_deep = left.pop()
-        before, after = about(roots[0], name), about(roots[1], name)
-        are_directories = bool(before and after and stat.S_ISDIR(before.st_mode) and stat.S_ISDIR(after.st_mode))
-        kind = _kind(roots, name, before, after, since_ns)
-        if not (kind or are_directories) or is_excluded(patterns, name):
-            continue
-        if kind:
-            found[name] = kind
-        if are_directories and is_deep:
-            with SuppressGone():  # Whoever removes it meanwhile causes another comparison.
-                entries = {*os.listdir(f"{old}/{name}"), *os.listdir(f"{new}/{name}")}
-                left += [(joined(name, entry), True) for entry in entries]
-    return found
-
-
-def _kind(
-    roots: tuple[str, str], name: str, old: os.stat_result | None, new: os.stat_result | None, since_ns: int
-) -> ChangeKind | None:
-    if old is None or new is None:
-        return None if old is new else ChangeKind.ADDED if old is None else ChangeKind.REMOVED
-    is_folder = stat.S_ISDIR(old.st_mode) and stat.S_ISDIR(new.st_mode)
-    differs = ChangeKind.PERMISSIONS if is_folder else ChangeKind.CHANGED
-    if (old.st_mode, old.st_uid, old.st_gid, old.st_rdev) != (new.st_mode, new.st_uid, new.st_gid, new.st_rdev):
-        return differs
-    if not is_folder and old.st_size != new.st_size:
-        return differs
-    is_file = stat.S_ISREG(old.st_mode)
-    is_touched = is_file and old.st_mtime_ns != new.st_mtime_ns
-    if not is_touched and not stat.S_ISLNK(old.st_mode) and new.st_ctime_ns < since_ns:
-        return None
-    one, other = f"{roots[0]}/{name}", f"{roots[1]}/{name}"
-    with SuppressGone():
-        if stat.S_ISLNK(old.st_mode):
-            return None if os.readlink(one) == os.readlink(other) else differs
-        if _extended(one) == _extended(other) and (not is_file or _same_bytes(one, other)):
-            return ChangeKind.TOUCHED if is_touched else None
-    return differs
-
-
-def _extended(path: str) -> object:
-    with scoped(os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)) as fd:
-        return attributes.read(fd, os.fstat(fd)).get("x")
-
-
-def _same_bytes(one: str, other: str) -> bool:
-    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    with scoped(os.open(one, flags)) as first, scoped(os.open(other, flags)) as second:
-        while (block := os.read(first, _BLOCK_BYTES)) == os.read(second, _BLOCK_BYTES):
-            if not block:
-                return True
-    return False

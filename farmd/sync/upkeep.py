@@ -146,6 +146,8 @@ class SyncUpkeep:
                     self._failed_s[tree.path] = now_s
                 self._news.set()
             node.refresh(tree, scan=is_scan)
+            with node.failing(tree.path):
+                tree.store.prune(node.ledger[tree.path])
         except FarmError as error:
             tree.cause, self._failed_s[tree.path] = error.cause, now_s
 

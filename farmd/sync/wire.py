@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """How sync agents call each other: JSON messages over mutual TLS, for threads that block.
 
-Each message has its length before it, so that the checksum engine can take a connection over after one.
+Each message has its length before it, so that raw bytes can follow one.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ import json
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
+from typing import cast
 
 from farmd.base.errors import FarmError, reason
 from farmd.base.net.codec import from_json
@@ -20,10 +21,12 @@ from farmd.base.net.declared import DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message, answer_line, opened
 from farmd.channel.framing import HEADER_BYTES, Framing
 from farmd.channel.keys import WITNESS, Keys
-from farmd.channel.tls import pumped
+from farmd.channel.tls import in_plain, secured
 from farmd.findings.catalogue.sync import SYNC_UNREACHABLE
 
 _FRAMING = Framing("big", 1 << 29)
+_RECORD_BYTES = 16 << 10
+"""TLS gives no more at once."""
 _CONNECT_S = 1.0
 _STALLED_S = 120
 _DEAD_S = 5
@@ -57,13 +60,20 @@ class AgentKeys(Keys):
 class SyncChannel:
     """A connection to another agent. If it breaks, calls raise `SYNC_UNREACHABLE`."""
 
-    def __init__(self, plain: socket.socket, tcp: socket.socket, peer: str, port: int) -> None:
-        self._plain, self._tcp, self.peer, self._port = plain, tcp, peer, port
+    def __init__(self, tls: socket.socket, tcp: socket.socket, peer: str, port: int) -> None:
+        self._tls = tls
+        self._tcp = tcp
+        self.peer = peer
+        self._port = port
 
-    def for_engine(self) -> int:
-        """The descriptor for the checksum engine, whose other end may stop reading while its disk is busy."""
+    def allow_stalls(self) -> None:
+        """Bear with a peer that stops reading while its disk is busy."""
         self._tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALLED_S * 1000)
-        return self._plain.fileno()
+
+    def for_engine(self) -> AbstractContextManager[socket.socket]:
+        """Hand the rest of the connection to the checksum engine, for release f4aa1ade."""
+        self.allow_stalls()
+        return in_plain(cast(ssl.SSLSocket, self._tls))
 
     def cut(self) -> None:
         """Break the connection. Any thread may call this."""
@@ -72,19 +82,22 @@ class SyncChannel:
 
     def send(self, message: Message | FarmError) -> None:
         """Send a request, an answer or a refusal."""
-        line = answer_line(0, message)
+        self.write(_FRAMING.frame(answer_line(0, message)))
+
+    def write(self, data: bytes) -> None:
+        """Send raw bytes."""
         try:
-            self._plain.sendall(_FRAMING.frame(line))
+            self._tls.sendall(data)
         except OSError as error:
             raise self._broken(reason(error)) from error
 
     def receive(self, within_s: float | None = None) -> Message:
         """The next message. Raises it if it is a refusal."""
         try:
-            self._plain.settimeout(within_s)
-            length = _FRAMING.length(self._read(HEADER_BYTES))
-            message = opened(json.loads(self._read(length)))
-            self._plain.settimeout(None)
+            self._tls.settimeout(within_s)
+            length = _FRAMING.length(self.read(HEADER_BYTES))
+            message = opened(json.loads(self.read(length)))
+            self._tls.settimeout(None)
         except (OSError, ValueError) as error:
             raise self._broken(reason(error)) from error
         if isinstance(message, FarmError):
@@ -105,13 +118,18 @@ class SyncChannel:
                 on_step(from_json(PeerStep, message))
         return call.read_reply(message)
 
-    def _read(self, count: int) -> bytearray:
-        data = bytearray()
-        while len(data) < count:
-            if not (more := self._plain.recv(count - len(data))):
-                raise ConnectionResetError("the connection has ended")
-            data += more
-        return data
+    def read(self, count: int) -> bytes:
+        """Receive so many raw bytes."""
+        pieces = []
+        try:
+            while count > 0:
+                if not (more := self._tls.recv(min(count, _RECORD_BYTES))):
+                    raise ConnectionResetError("the connection has ended")
+                pieces.append(more)
+                count -= len(more)
+        except OSError as error:
+            raise self._broken(reason(error)) from error
+        return b"".join(pieces)
 
     def _broken(self, cause: str) -> FarmError:
         return SYNC_UNREACHABLE.error(peer=self.peer, port=self._port, cause=cause)
@@ -124,18 +142,18 @@ def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, sl
         try:
             raw = stack.enter_context(socket.create_connection((address, port), _CONNECT_S * slack, (own_address, 0)))
             tcp = stack.enter_context(raw.dup())
-            plain = stack.enter_context(pumped(_tuned(raw, slack), keys, WITNESS, server=False))
+            tls = stack.enter_context(secured(_tuned(raw, slack), keys, WITNESS, server=False))
         except (OSError, FarmError) as error:
             cause = error.cause if isinstance(error, FarmError) else reason(error)
             raise SYNC_UNREACHABLE.error(peer=peer, port=port, cause=cause) from error
-        yield SyncChannel(plain, tcp, peer, port)
+        yield SyncChannel(tls, tcp, peer, port)
 
 
 @contextmanager
 def accepted(raw: socket.socket, peer: str, port: int, keys: Keys, slack: int) -> Iterator[SyncChannel]:
     """The same for a call that has come in. Raises PeerError and OSError."""
-    with raw, raw.dup() as tcp, pumped(_tuned(raw, slack), keys, WITNESS, server=True) as plain:
-        yield SyncChannel(plain, tcp, peer, port)
+    with raw, raw.dup() as tcp, secured(_tuned(raw, slack), keys, WITNESS, server=True) as tls:
+        yield SyncChannel(tls, tcp, peer, port)
 
 
 def _tuned(raw: socket.socket, slack: int) -> socket.socket:

@@ -25,9 +25,8 @@ _XFS_ACL = "trusted.SGI_ACL_"
 def read(fd: int, st: os.stat_result) -> Attributes:
     """The attributes, ready for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x` extended. Raises OSError."""
     found: Attributes = {"m": st.st_mode & 0o7777, "u": st.st_uid, "g": st.st_gid, "t": st.st_mtime_ns}
-    extended = _extended(fd)
-    if extended:
-        found["x"] = extended
+    if more := extended(fd):
+        found["x"] = more
     return found
 
 
@@ -50,8 +49,9 @@ def give_owner_and_mode(fd: int, like: os.stat_result) -> None:
         checked(c.mirror_give_mode(fd, stat.S_IMODE(like.st_mode)))
 
 
-def _extended(fd: int) -> dict[str, str]:
-    path = handles.through(fd)
+def extended(fd: int, *, is_open: bool = False) -> dict[str, str]:
+    """The extended attributes, in hexadecimal. `is_open`: `fd` is not O_PATH, which is quicker. Raises OSError."""
+    path = fd if is_open else handles.through(fd)
     try:
         names = os.listxattr(path)
     except OSError as error:
@@ -67,7 +67,7 @@ def _extended(fd: int) -> dict[str, str]:
 
 
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
-    have, c = _extended(fd), library()[1]
+    have, c = extended(fd), library()[1]
     for name in have.keys() - wanted.keys():
         checked(c.mirror_remove_attribute(fd, bytes.fromhex(name)))
     try:
@@ -83,7 +83,7 @@ def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
         _give_extended(fd, wanted)
 
 
-def _give_extended(fd: int, extended: dict[str, str]) -> None:
-    for name, value in extended.items():
+def _give_extended(fd: int, wanted: dict[str, str]) -> None:
+    for name, value in wanted.items():
         data = bytes.fromhex(value)
         checked(library()[1].mirror_give_attribute(fd, bytes.fromhex(name), data, len(data)))

@@ -18,9 +18,10 @@ primary.
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, fields
 from enum import IntEnum
 from pathlib import Path
@@ -176,6 +177,8 @@ class Difference:
     error: int
 
 
+_SECRET_BYTES = 192
+_DIGEST = struct.Struct(">QQ")
 _HEAD = struct.Struct("=III")
 _PEER_ERRORS = {errno.EPROTO, errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT}
 _UNMOUNT = "Unmount what is mounted at or below that path in the secondary's copy (`findmnt`), then run it again"
@@ -273,6 +276,18 @@ class ChecksumRun:
         if failed:
             raise _error(options.name or str(options.root), failure)
         return self.progress()
+
+
+def hasher(seed: bytes) -> Callable[[bytes], str]:
+    """Return the engine's hash with a secret that is made from `seed`. It gives 32 hexadecimal digits."""
+    secret = hashlib.shake_128(seed).digest(_SECRET_BYTES)
+    digest = lib.checksum_digest
+
+    def digest_of(data: bytes) -> str:
+        found = digest(secret, data, len(data))
+        return _DIGEST.pack(found.high, found.low).hex()
+
+    return digest_of
 
 
 def _error(subject: str, failure: Any) -> FarmError:

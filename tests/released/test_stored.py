@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from contextlib import closing
 from ipaddress import ip_address
 
 import pytest
@@ -14,6 +15,7 @@ from farmd.channel.keys import Keys
 from farmd.cli.cluster import backup
 from farmd.cli.main import run
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
+from farmd.compat import sync_store
 from farmd.config.mirror import reader as mirror_reader
 from farmd.daemon.runtime.events import EventLog
 from farmd.joining import founding
@@ -130,11 +132,25 @@ def test_a_backup_restores_the_files_of_the_cluster(recorded, loaded, state, tmp
     )
 
 
-def test_the_versions_of_a_shared_path_are_there(tmp_path):
+@pytest.mark.root
+@pytest.mark.parametrize("last", ["settled", "committed", "interrupted"])
+def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
     """Shared paths came with format 3. `tests/acceptance` rolls back to a version of that release."""
     folder = next(recordings.unpack("f4aa1ade", tmp_path).glob("node2/var/lib/farmd/sync/**/ledger.json")).parent
+    ledger = VersionLedger(folder)
+    store = PathStore(folder, "/srv/site", "seed")
+    history = ledger["/srv/site"].history
+    if last != "settled":
+        (store.folder / "undo" / str(history[-1].at_ns)).rename(store.folder / "pending")
+    if last == "interrupted":
+        ledger.update({"/srv/site": {"history": history[:-1]}})
 
-    record = VersionLedger(folder)["/srv/site"]
+    with closing(store.packs):
+        store.settle()
+        sync_store.migrate(ledger, store, "/srv/site")
+        store.packs.load()
+        record = VersionLedger(folder)["/srv/site"]
+        pages = {one.note: store.packs.get(store.manifest(record, one).entry("page").data) for one in record.history}
 
-    assert [version.note for version in record.history] == ["first", "second"]
-    assert (PathStore(folder, "/srv/site").tree / "page").read_text() == "second\n"
+    assert pages == {"first": b"first\n"} | ({} if last == "interrupted" else {"second": b"second\n"})
+    assert [one.name for one in store.folder.iterdir()] == ["1.pack"]

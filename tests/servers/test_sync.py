@@ -270,10 +270,10 @@ def test_twenty_publications_and_a_power_cut_under_wrk_give_no_failure_and_no_mi
     with under_wrk(address_of(lab, "node1"), "node1"):
         with under_wrk(address_of(lab, "node2"), "node2"), under_wrk(VIP, *NODES):
             publish(range(1, 8), "node1")
-        (stored,) = lab.server("node2").path("/var/lib/farmd/sync").glob("versions-*/*www/tree/shop/p/a/page")
+        (stored,) = lab.server("node2").path("/var/lib/farmd/sync").glob("versions-*/*www")
         with ThreadPoolExecutor() as pool:
             publication = pool.submit(publish, [8], "node1")
-            while not (publication.done() or begins_with(stored, "08")):
+            while not (publication.done() or (stored / "new").exists()):
                 time.sleep(0.001)
             lab.power("node2", Power.CUT)
             publication.result()
@@ -302,10 +302,24 @@ def test_a_node_that_loses_power_with_an_unflushed_release_returns_with_the_publ
     assert page.stdout in ("old\n", "unflushed\n")  # The agent's own flush may have come just in time.
 
 
-def begins_with(file, text):
-    with suppress(FileNotFoundError):
-        return file.read_text().startswith(text)
-    return False
+@mishap
+def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, package):
+    lab = make_servers(len(NODES), clients=1)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda node: lab.server(node).install(recordings.package()), NODES))
+    form(lab)
+    must(lab, "node1", "farmctl module add nginx --yes; echo 1 > /var/www/page; farmctl sync --accept overwrite")
+    must(lab, "node1", "echo 2 > /var/www/page; farmctl sync")
+    lab.server("node1").install(package)
+    assert_served_by(lab, NODES)
+
+    for node, other in (NODES, NODES[::-1]):
+        must(lab, node, f"echo {node} > /var/www/page; farmctl sync")
+        assert must(lab, other, "cat /var/www/page").strip() == node
+    must(lab, "node1", "farmctl sync rollback 1")
+
+    assert [must(lab, node, "cat /var/www/page").strip() for node in NODES] == ["1", "1"]
+    assert_served_by(lab, NODES)
 
 
 @mishap

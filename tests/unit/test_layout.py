@@ -53,7 +53,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.resync": _MIRROR | {"mirror.datapath", "mirror.activitylog"},
     "mirror.node": _MIRROR
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
-    "sync": COMMON | {"channel", "trees"},
+    "sync": COMMON | {"channel", "client", "trees"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.

@@ -54,8 +54,8 @@ from farmd.sync.settings import SyncSettings
 
 UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
-_ACTIONS = ("publish", "compare", "rollback", "discard")
-_LOSSES = ("overwrite", "empty", "stale")
+_ACTIONS = ("publish", "compare", "rollback", "discard", "deploy")
+_LOSSES = ("overwrite", "empty", "stale", "unhealthy")
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
 """Between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
@@ -63,7 +63,7 @@ _ENGINE_S = 0.02
 
 @dataclass(frozen=True, slots=True)
 class SyncBody:
-    """`action` is one of `_ACTIONS`. `version` is where a rollback leads."""
+    """`action` is one of `_ACTIONS`. `version` is where a rollback leads, `source` the folder to deploy."""
 
     action: str = "publish"
     paths: list[str] | None = None
@@ -71,6 +71,15 @@ class SyncBody:
     note: str = ""
     scan: bool = False
     version: int = 0
+    source: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SteerBody:
+    """`switch` or `revert` a node, or `commit` or `abort`."""
+
+    command: str
+    node: str = ""
 
 
 class SharedPaths(Controller):
@@ -93,6 +102,7 @@ class SharedPaths(Controller):
             ApiRoute("/v1/sync", "Sync", self._get),
             ApiRoute("/v1/sync", "SyncJob", self._begin, "POST"),
             ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._job),
+            ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._steer, "POST", is_command=False),
             ApiRoute("/v1/sync/history", "SyncHistory", self._history),
         )
         self._config, self._ring, self._engine = config, ring, engine
@@ -253,19 +263,28 @@ class SharedPaths(Controller):
         return {key: value for key, value in answer.items() if key != "n"}
 
     async def _begin(self, request: Request, body: SyncBody) -> Mapping[str, Any]:
-        """Begin to publish, compare, roll back or discard. Ask for the job until it is over."""
+        """Begin to publish, deploy, compare, roll back or discard. Ask for the job until it is over."""
         accept = [str(word) for word in body.accept or ()]
         for name, words, known in (("action", [body.action], _ACTIONS), ("accept", accept, _LOSSES)):
             if unknown := [word for word in words if word not in known]:
                 raise UNKNOWN_SYNC_WORD.error(name=name, word=repr(unknown[0]), known=known)
         paths = [str(path) for path in body.paths or ()]
-        asked = calls.SyncRequest(paths, accept, body.note[:200], commanded_by() or "", body.scan, body.version)
+        if body.source and body.action not in ("deploy", "compare"):
+            raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{body.action!r} with a source", known=["deploy"])
+        by = commanded_by() or ""
+        asked = calls.SyncRequest(paths, accept, body.note[:200], by, body.scan, body.version, body.source)
         return await self._ask(calls.BeginSyncJob(body.action, asked))
 
     async def _job(self, request: Request) -> Mapping[str, Any]:
         """A job's steps after the first `after`. Waits up to a second for one."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
         return await self._ask(calls.GetSyncJob(request.path_params["job"], after))
+
+    async def _steer(self, request: Request, body: SteerBody) -> Mapping[str, Any]:
+        """Give a prepared deployment its next command. It goes back by itself if nobody asks for its job."""
+        if body.command not in calls.STEERING:
+            raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(body.command), known=calls.STEERING)
+        return await self._ask(calls.SteerSyncJob(request.path_params["job"], body.command, body.node))
 
     async def _history(self, request: Request) -> Mapping[str, Any]:
         """The versions that this node can go back to."""
@@ -293,6 +312,8 @@ def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
         keys=str(folder / "keys" / "witness"),
         socket=str(config.run_dir / "sync.sock"),
         slack=config.timing.slack,
+        seed=hashlib.blake2b(b"sync checksums", digest_size=32, key=ring.hash_key).hexdigest(),
+        api_socket=str(config.api_socket),
         stamp=f"{keys} {sys.version_info[:2]} {farmd.__version__} {os.stat(farmd.sync.__file__).st_ctime_ns}",
     )
 

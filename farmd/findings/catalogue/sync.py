@@ -170,3 +170,52 @@ NO_SUCH_SYNC_JOB = refusal(
     raises=NotFound,
 )
 UNKNOWN_SYNC_WORD = refusal("unknown-sync-word", "{name}", "it cannot be {word}", "Use {known:,}", raises=BadRequest)
+SYNC_SOURCE_UNHEALTHY = refusal(
+    "sync-source-unhealthy",
+    "sync",
+    "check {check} of {module} fails on {me}, which has these files already, and passes on another node: {said}",
+    _NOTHING + ". Fix the files, or undo the changes with `farmctl sync discard`. Or, if they are not the cause",
+)
+_BROKE = "after its reload, check {check} of {module} failed on {peer}: {said}"
+SYNC_UNDONE = refusal(
+    "sync-undone",
+    "version {version}",
+    "all nodes have gone back, because " + _BROKE,
+    "Make the change again without that fault. `farmctl sync rollback {version}` publishes this version unchecked",
+    raises=FarmError,
+)
+SYNC_NOT_UNDONE = refusal(
+    "sync-not-undone",
+    "version {version}",
+    _BROKE + ". The rollback has failed, too: {cause}",
+    "See `farmctl sync status` and `farmctl sync history`, and roll back to a version that works",
+    raises=FarmError,
+)
+SYNC_PATH_UNFIT = refusal(
+    "sync-path-unfit",
+    "{path}",
+    "it is {state} on {me}",
+    "Mount its file system, or restore it with `farmctl sync discard`. Or deploy from another node",
+)
+NOT_A_RELEASE = refusal(
+    "not-a-release", "{source}", "{cause}", "Name a folder that holds the whole release, outside of the shared path"
+)
+DEPLOY_BEFORE_SYNC = refusal(
+    "deploy-before-sync",
+    "{path}",
+    "it has no version yet to which a failed deployment could go back",
+    "Run `farmctl sync` once, with at least one file in it",
+)
+DEPLOY_IN_UPGRADE = refusal(
+    "deploy-in-upgrade",
+    "deploy",
+    "the farmd on {nodes} is too old to switch node by node",
+    "Finish the upgrade, or publish with `farmctl sync`",
+)
+DEPLOY_ABANDONED = refusal(
+    "deploy-abandoned",
+    "{path}",
+    "the deployment was given up, or its command was silent for too long",
+    "All nodes have the previous version. Deploy again",
+    raises=FarmError,
+)

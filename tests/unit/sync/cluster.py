@@ -9,8 +9,12 @@ import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
 
 from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
 from farmd.channel.keys import make_from_farm
 from farmd.config.shared_paths import SharedPath
 from farmd.sync.agent_calls import SyncRequest
@@ -32,14 +36,42 @@ def contents(root):
     }
 
 
+def refusal(agent, verb="publish", **request):
+    with pytest.raises(FarmError) as caught:
+        agent.do(verb, **request)
+    return caught.value
+
+
+def assert_equal(cluster, version):
+    for one in cluster.agents:
+        said = one.poll()
+        assert (said["state"], said["version"], said["changes"]) == ("current", version, []), one.settings.me
+        assert contents(one.site) == contents(cluster.agents[0].site) == one.stored()
+        assert not list(one.home.glob(".farmd-stage*"))
+
+
 class Agent:
     def __init__(self, settings):
         self.settings, self.home, self.events = settings, Path(settings.base), []
         self.site = self.home / "site"
+        self.checked = None
+        """A file. Its node's check fails while it says "broken"."""
         self.start()
 
+    def run_checks(self, _):
+        said = [self.checked.read_text()] if self.checked else []
+        return [{"module": "web", "check": "page", "passes": "broken" not in one, "said": one} for one in said]
+
+    def stored(self):
+        """The `contents` of the version in its store."""
+        tree = self.node.trees["site"]
+        version = self.node.current(tree)
+        with TemporaryDirectory(dir=self.home) as folder:
+            self.node.extractor(tree, version).extract(Path(folder), version.listing(version.root))
+            return contents(Path(folder))
+
     def start(self):
-        self.node = SyncNode(self.settings, lambda kind, text, data: self.events.append((kind, data)))
+        self.node = SyncNode(self.settings, lambda kind, text, data: self.events.append((kind, data)), self.run_checks)
         self.upkeep = SyncUpkeep(self.node)
         self.listener = socket.create_server((self.settings.addresses[self.settings.me], self.settings.port))
         self.serving = in_thread(partial(serve, self.node, self.listener, lambda: None))
@@ -52,6 +84,7 @@ class Agent:
         with self.node.locked(SyncWork.LOOKING, 30):
             for tree in self.node.trees.values():
                 tree.live.close()
+                tree.store.packs.close()
 
     def write(self, name, text, path="site"):
         file = self.home / path / name

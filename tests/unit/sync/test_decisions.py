@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.sync.changes import ChangeKind, exchanges, merged, overwritten, read_changes, readable
+from farmd.sync.changes import ChangeKind, in_safe_order, merged, overwritten, read_changes, readable, staying
 from farmd.sync.versions import PeerVersions, Version, is_bypassed, is_conclusive, next_version, version_at
 
 ADDED, REMOVED, CHANGED, TOUCHED, PERMISSIONS = ChangeKind
@@ -16,17 +16,23 @@ def test_a_change_includes_all_below_it_unless_it_is_of_permissions():
 
 
 @pytest.mark.parametrize(
-    ("todo", "pinned", "expected"),
+    ("todo", "links", "expected"),
     [
-        ({"a/b/c": CHANGED}, {"", "a", "a/b"}, ["a/b/c"]),
-        ({"a/b/c": CHANGED, "a/d": ADDED, "e": PERMISSIONS}, {""}, ["a"]),
-        ({"a/b": CHANGED, "ab": CHANGED}, (), [""]),
-        ({"a/1": CHANGED, "a/2": ADDED, "b": REMOVED, "z": ADDED}, {""}, ["z", "a", "b"]),
-        ({"": PERMISSIONS}, (), []),
+        ({"a": CHANGED, "b/c": CHANGED, "b/1": REMOVED, "z": ADDED, "": PERMISSIONS}, {}, ["z", "b/c", "a", "b/1"]),
+        ({"a": ADDED, "b": CHANGED, "c": CHANGED}, {"a": "b/file", "b": "c"}, ["c", "b", "a"]),
+        ({"a": ADDED, "b": ADDED}, {"a": "b", "b": "a"}, ["a", "b"]),
     ],
 )
-def test_the_smallest_directory_that_holds_all_changes_is_exchanged(todo, pinned, expected):
-    assert exchanges(todo, pinned) == expected
+def test_names_are_exchanged_after_those_that_they_may_refer_to(todo, links, expected):
+    assert in_safe_order(todo, links) == expected
+
+
+def test_own_changes_stay_if_they_are_new_names_or_in_another_site_and_not_in_the_way():
+    local = {"shop/cache": ADDED, "shop/a": CHANGED, "shop/b": ADDED, "blog/a": CHANGED}
+
+    assert staying(local, {"shop/b": ADDED}, "shop", keeps_additions=True).keys() == {"shop/cache", "blog/a"}
+    assert staying(local, {"shop/b": ADDED}, "", keeps_additions=False) == {}
+    assert staying({"all": REMOVED}, {"all/shop/a": ADDED}, "all/shop", keeps_additions=True) == {}
 
 
 @pytest.mark.parametrize(

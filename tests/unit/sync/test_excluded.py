@@ -17,7 +17,7 @@ from farmd.base import libc
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
 from farmd.operations.sync import _lines
-from farmd.sync import live, trees
+from farmd.sync import stage, trees
 from farmd.sync.transaction import Transaction
 from tests.unit.sync.cluster import SITE
 
@@ -146,17 +146,18 @@ def test_no_version_takes_mounted_uploads_away(cluster, mount):
 
 def test_what_programs_do_during_and_after_a_switch_holds(cluster, monkeypatch):
     one, two = cluster.agents
-    swap = live._swap
+    swap = stage._swap
 
     def late(*arguments):
         two.write("css/uploads/photo", "stays")
         two.write("img/uploads/photo", "set aside")
         swap(*arguments)
 
-    monkeypatch.setattr(live, "_swap", late)
+    monkeypatch.setattr(stage, "_swap", late)
     deleted = two.write("css/deleted.log", "old")
     shutil.rmtree(one.site / "img")
     one.write("index.html", "second")
+    one.write("css/site.css", "second")
     with scoped(os.open(two.site / "css", os.O_RDONLY)) as displaced:
         one.do()
         os.mknod("late.log", dir_fd=displaced)
@@ -186,7 +187,7 @@ def test_a_crash_before_any_step_loses_no_upload(cluster, monkeypatch):
 
         return step
 
-    for module, name in ((trees, "move"), (trees, "flush"), (live, "_swap"), (live, "_move_back")):
+    for module, name in ((trees, "move"), (trees, "flush"), (stage, "_swap"), (stage, "_move_back")):
         monkeypatch.setattr(module, name, crashing(getattr(module, name)))
     monkeypatch.setattr(Transaction, "__exit__", lambda *_: None)
     outcomes = set()

@@ -13,28 +13,14 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.base.errors import FarmError
+from farmd.base.files.owners import user_id
 from farmd.config.shared_paths import SharedPath
-from farmd.sync import copying, live, store, trees
+from farmd.sync import manifest, packs, stage, store, trees
 from farmd.sync.sandbox import confined
 from farmd.sync.transaction import Transaction
-from tests.unit.sync.cluster import SITE, contents
+from tests.unit.sync.cluster import SITE, assert_equal, contents, refusal
 
 pytestmark = pytest.mark.root
-
-
-def refusal(agent, verb="publish", **request):
-    with pytest.raises(FarmError) as caught:
-        agent.do(verb, **request)
-    return caught.value
-
-
-def assert_equal(cluster, version):
-    for one in cluster.agents:
-        said = one.poll()
-        assert (said["state"], said["version"], said["changes"]) == ("current", version, []), one.settings.me
-        assert contents(one.site) == contents(cluster.agents[0].site) == contents(one.node.trees["site"].store.tree)
-        assert not list(one.home.glob(".farmd-stage*"))
 
 
 def test_every_kind_of_change_reaches_all_nodes_from_any_node(make_cluster):
@@ -109,6 +95,7 @@ def test_changes_in_several_directories_arrive_in_one_rename(make_cluster):
     root, logo = two.site.stat().st_ino, (two.site / "img/logo.svg").stat().st_ino
     one.write("index.html", "second")
     one.write("css/site.css", "second")
+    one.write("img/icons/a.svg", "second")
 
     steps = one.do()
 
@@ -145,6 +132,7 @@ def test_what_is_written_between_stage_and_switch_is_not_lost(make_cluster, monk
     monkeypatch.setattr(Transaction, "commit", late)
     one.write("index.html", "second")
     one.write("css/site.css", "second")
+    one.write("img/icons/a.svg", "second")
     one.do()
 
     assert two.poll()["changes"] == [{"name": "img/late", "kind": "added"}]
@@ -165,11 +153,27 @@ def test_no_node_switches_if_one_rejects_the_version_that_it_sees_at_the_path(ma
 
     assert (error.finding, error.values["me"], error.values["said"]) == ("sync-invalid", "node3", "bad")
     assert [each.poll()["version"] for each in cluster.agents] == [1, 1, 1]
-    assert contents(two.site) == before == contents(two.node.trees["site"].store.tree)
+    assert contents(two.site) == before == two.stored()
     assert one.poll()["change_count"] == 2
     one.write("index.html", " good")
     one.do()
     assert (two.home / "site.reloaded").read_text() == "first index.html good"
+
+
+def test_validation_sees_exactly_what_the_switch_brings(make_cluster):
+    look = 'cd "$FARMD_PATH"; { find . -printf "%p %M %l\\n"; grep -r .; } | sort > "$FARMD_PATH.'
+    one, two = make_cluster(2, replace(SITE, validate=f'{look}seen"', reload=f'{look}got"', exclude=("own",))).agents
+    two.write("img/own/file", "excluded")
+    one.write("img/new/file", "second")
+    one.write("index.html", "second")
+    (one.site / "img/logo.svg").unlink()
+    (one.site / "link").symlink_to("img")
+    (one.site / "css").chmod(0o700)
+
+    one.do()
+
+    assert (two.home / "site.seen").read_text() == (two.home / "site.got").read_text()
+    assert "img/new/file:second" in (two.home / "site.seen").read_text()
 
 
 def test_a_failed_reload_is_told_and_tried_again(make_cluster):
@@ -246,6 +250,7 @@ def test_a_mount_point_is_shared_and_what_lies_under_it_is_not(make_cluster, mou
 def test_a_directory_that_a_container_has_mounted_is_not_exchanged(make_cluster, mount, tmp_path):
     one, two = make_cluster(2).agents
     mount(tmp_path / "container", "--bind", two.site)
+    one.write("img/icons/a.svg", "second")
     one.write("index.html", "second")
     one.write("css/site.css", "second")
 
@@ -270,22 +275,17 @@ def test_a_full_disk_leaves_the_old_version_everywhere(make_cluster, mount, tmp_
 
 def test_owners_go_by_name(make_cluster, monkeypatch):
     one, two = make_cluster(2).agents
-    daemon, renumbered = pwd.getpwnam("daemon").pw_uid, copying.renumbered
+    daemon = pwd.getpwnam("daemon").pw_uid
     os.chown(one.write("img/new/own", "x"), daemon, 4242)
     elsewhere = {"daemon": "nobody"}  # On node2 that name has another number.
-
-    def on_node2(owners, path, me):
-        users = {elsewhere.get(name, name): number for name, number in owners["user"].items()}
-        return renumbered({**owners, "user": users}, path, me)
-
-    monkeypatch.setattr(copying, "renumbered", on_node2)
+    monkeypatch.setattr(manifest, "user_id", lambda name: user_id(elsewhere.get(name, name)))
     one.do()
     found = (two.site / "img/new/own").stat()
     assert (found.st_uid, found.st_gid) == (pwd.getpwnam("nobody").pw_uid, 4242)
 
     elsewhere["daemon"] = "no-such-user"
     one.write("img/new/own", "y")
-    assert refusal(one).finding == "sync-unknown-owner"
+    assert refusal(one, accept=["overwrite"]).finding == "sync-unknown-owner"
 
 
 def test_a_link_in_the_place_of_a_directory_leads_no_write_elsewhere(make_cluster, tmp_path):
@@ -401,7 +401,7 @@ class Crash(BaseException):
     pass
 
 
-@pytest.mark.parametrize("stride", [4, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stride", [2, pytest.param(1, marks=pytest.mark.long)])
 def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cluster, monkeypatch, stride):
     """The excluded directory makes the switch take several renames."""
     cluster = make_cluster(2, replace(SITE, exclude=("/cache",)))
@@ -420,7 +420,7 @@ def test_a_crash_before_any_step_leaves_the_old_or_the_new_version_whole(make_cl
 
         return step
 
-    for module, name in ((trees, "move"), (trees, "flush"), (store, "replace_file"), (live, "_swap")):
+    for module, name in ((packs, "sync_folder"), (trees, "flush"), (store, "replace_file"), (stage, "_swap")):
         monkeypatch.setattr(module, name, crashing(getattr(module, name)))
     monkeypatch.setattr(Transaction, "__exit__", lambda *_: None)
     for steps in range(0, 100, stride):

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Exchanges versions with a sync agent of release f4aa1ade, which has no packs. Raises OSError and FarmError.
+
+That agent copies trees with the checksum engine. So a whole version is unpacked for it, into a scratch folder.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+
+from farmd.base.errors import FarmError
+from farmd.base.files.owners import group_id, user_id
+from farmd.findings.catalogue.sync import SYNC_UNKNOWN_OWNER
+from farmd.sync import copying, trees
+from farmd.sync.extracting import TreeExtractor
+from farmd.sync.manifest import Manifest, OwnerNames
+from farmd.sync.node import SharedTree, SyncNode
+from farmd.sync.peer_calls import FetchVersion, NewVersion
+from farmd.sync.recording import TreeRecorder
+from farmd.sync.sandbox import confined
+from farmd.sync.wire import SyncChannel
+
+
+def unpack(node: SyncNode, tree: SharedTree, version: Manifest | None) -> copying.Owners:
+    """Put a version into the scratch folder, and return who owns its files."""
+    root = tree.store.scratch
+    tree.is_untidy = True
+    trees.remove(root.parent, root.name)
+    root.mkdir(0o700)
+    if version is not None:
+        files = TreeExtractor(version, tree.path, node.me, tree.live.patterns)
+        files.give_permissions(root, [""])
+        confined(partial(files.extract, root, version.listing(version.root)), root)
+    names = OwnerNames()
+    found = {(one.st_uid, one.st_gid) for name in trees.covered(root, None) if (one := trees.about(root, name))}
+    return {
+        "user": {user: uid for uid, _ in found if isinstance(user := names.user(uid), str)},
+        "group": {group: gid for _, gid in found if isinstance(group := names.group(gid), str)},
+    }
+
+
+def send(node: SyncNode, tree: SharedTree, channel: SyncChannel, call: FetchVersion) -> None:
+    """Be the source of a pass over what `unpack` has made."""
+    root = tree.store.scratch
+    only = copying.selection(root, call.changes)
+    channel.send(call.reply(only))
+    run = copying.engine(root, f"{tree.path} on {node.me}", only, tree.live.patterns, call.renumbering)
+    with closing(run), channel.for_engine() as plain:
+        run.source(plain.fileno(), plain.fileno())
+
+
+def receive(node: SyncNode, tree: SharedTree, peer: str, offer: NewVersion, old: Manifest | None) -> Manifest:
+    """Copy the peer's tree over the version `old`, and pack the result."""
+    root = tree.store.scratch
+    renumbering = _renumbered(offer.owners, tree.path, node.me)
+    changes = offer.changes if old else None
+    unpack(node, tree, old)
+    if changes is None or changes:
+        with node.dial(peer) as channel:
+            only = channel.ask(FetchVersion(tree.path, offer.version, changes, renumbering))
+            run = copying.engine(root, f"{tree.path} on {node.me}", only, tree.live.patterns)
+            with closing(run), channel.for_engine() as plain:
+                try:
+                    confined(partial(run.target, plain.fileno(), plain.fileno()), root)
+                except FarmError:
+                    channel.cut()
+                    raise
+                copying.refuse_uncopied(run.findings(), tree.path)
+    return TreeRecorder(tree.store.packs, root, tree.path, tree.live.patterns).whole()
+
+
+def _renumbered(owners: copying.Owners, path: str, me: str) -> copying.Renumbering:
+    """Another node's owners with their numbers here. Raises Refused if this node lacks one."""
+    pairs: dict[str, list[tuple[int, int]]] = {"user": [], "group": []}
+    for kind, found in pairs.items():
+        for name, theirs in owners[kind].items():
+            if (ours := user_id(name) if kind == "user" else group_id(name)) is None:
+                raise SYNC_UNKNOWN_OWNER.error(path=path, kind=kind, name=name, me=me)
+            found += [(theirs, ours)] if theirs != ours else []
+    return pairs

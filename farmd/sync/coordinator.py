@@ -1,0 +1,261 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes all nodes to a new version, by a two-phase commit that this node leads.
+
+1. It takes the lock of every member of the view, in the order of their names. 2. It puts the version into its store.
+3. Each node fetches, stages and validates it. 4. If none has refused, each commits.
+
+A node that drops out of the view is not waited for: it gets no clients until it has caught up.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import wait
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+
+from farmd.base.errors import FarmError
+from farmd.base.net.rpc_format import Message
+from farmd.compat import sync_peers
+from farmd.findings.catalogue.sync import (
+    SYNC_BUSY,
+    SYNC_FAILED,
+    SYNC_INCOMPLETE,
+    SYNC_NO_QUORUM,
+    SYNC_STALE,
+    SYNC_UNREACHABLE,
+)
+from farmd.sync import peer_calls as calls
+from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.manifest import Manifest
+from farmd.sync.node import SharedTree, SyncNode, SyncWork
+from farmd.sync.sandbox import in_thread
+from farmd.sync.transaction import Transaction
+from farmd.sync.versions import Version, next_version
+from farmd.sync.wire import SyncChannel
+
+_T = TypeVar("_T")
+
+LOCK_S = 60.0
+_LEAVES_S = 3.0
+"""A node that has died is out of the view by then."""
+_RESTART_S = 20.0
+_AGAIN_S = 0.25
+_POLL_S = 0.05
+
+NodeStep = Callable[[str, str, Message], None]
+"""Gets a step, the node that has taken it, and its values."""
+
+
+class CommitCoordinator:
+    """One commit of these paths. Its methods raise FarmError, and need the block of `locked`."""
+
+    def __init__(self, node: SyncNode, trees: Sequence[SharedTree], request: SyncRequest, on_step: NodeStep) -> None:
+        self._node = node
+        self._trees = trees
+        self._request = request
+        self._on_step = on_step
+        self._channels: dict[str, SyncChannel] = {}
+        self._answers: dict[str, calls.LockAnswer] = {}
+        """Of the other nodes that still take part."""
+        self.offers: dict[str, calls.NewVersion] = {}
+        self.transaction = Transaction(node, self.report)
+        """This node's part."""
+
+    def report(self, step: str, **values: Any) -> None:
+        """Report a step of this node."""
+        self._on_step(step, self._node.me, values)
+
+    # -- who takes part ---------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Hold the locks of all nodes. At the end, each undoes what is not committed."""
+        node = self._node
+        with ExitStack() as locks:
+            until_s = time.monotonic() + _RESTART_S * node.settings.slack
+            while (obstacle := self._lock_all(locks)) is not None:
+                locks.close()
+                if time.monotonic() > until_s:
+                    raise obstacle
+                time.sleep(_AGAIN_S)
+            known = (record.newest for record in node.ledger.records.values())
+            node.pending = next_version(known, time.time_ns(), node.me, self._request.by, self._request.note)
+            with self.transaction:
+                yield
+
+    def holders(self) -> list[str]:
+        """Return the nodes that take part, and have the files of an offered path."""
+        others = (name for name, answer in self._answers.items() if answer.versions.held.keys() & self.offers.keys())
+        return sorted([self._node.me, *others])
+
+    def outdated(self) -> list[str]:
+        """Return the holders that run release f4aa1ade."""
+        return [name for name in self.holders() if name in self._answers and not self._answers[name].has_packs]
+
+    def drop_gone(self) -> None:
+        """Go on without the nodes that have left the view. One that still runs undoes its part."""
+        for name in filter(self._is_gone, list(self._channels)):
+            self._drop(name)
+
+    def members(self) -> frozenset[str]:
+        """Return the view, or refuse without a quorum. farmd may be restarting, so this waits for a moment."""
+        if not self._wait_for(lambda: bool(self._node.members)):
+            raise SYNC_NO_QUORUM.error(me=self._node.me)
+        return self._node.members
+
+    def _wait_for(self, condition: Callable[[], bool]) -> bool:
+        until_s = time.monotonic() + _LEAVES_S * self._node.settings.slack
+        while not (is_so := condition()) and time.monotonic() < until_s:
+            time.sleep(_POLL_S)
+        return is_so
+
+    def _lock_all(self, locks: ExitStack) -> FarmError | None:
+        """Returns what may pass in a moment: a node has died, or its agent restarts with a new configuration."""
+        node = self._node
+        members = self.members()
+        self._channels.clear()
+        self._answers.clear()
+        for name in sorted(members):
+            if name == node.me:
+                locks.enter_context(node.locked(SyncWork.PUBLISHING, LOCK_S))
+                continue
+            try:
+                self._channels[name] = channel = locks.enter_context(node.dial(name))
+                self._answers |= self._gather({name: partial(channel.ask, calls.LockNode(SyncWork.PUBLISHING))})
+            except FarmError as error:
+                if not SYNC_UNREACHABLE.matches(error):
+                    raise
+                if name not in node.settings.witnesses:
+                    return error
+        for name, answer in self._answers.items():
+            theirs = answer.versions
+            node.ledger.hear(theirs.newest)
+            for tree in self._trees:
+                if node.settings.holds(name, tree.config) and tree.path not in theirs.held:
+                    return SYNC_FAILED.error(path=tree.path, me=name, cause="its configuration lacks this path")
+        # A node that has joined meanwhile may have asked the others before they were locked.
+        return None if self.members() <= members else SYNC_BUSY.error(me=node.me, work="nodes that join")
+
+    # -- the two phases ---------------------------------------------------------------------------------------------
+
+    def is_stale(self, tree: SharedTree) -> bool:
+        """Whether this node lacks the newest version. Raises Refused unless that was accepted."""
+        record = self._node.ledger[tree.path]
+        if record.newest > record.version and "stale" not in self._request.accept:
+            values = {"version": record.version.number, "newest": record.newest.number, "origin": record.newest.node}
+            raise SYNC_STALE.error(path=tree.path, me=self._node.me, accept="stale", **values)
+        return record.newest > record.version
+
+    def next_version(self, tree: SharedTree, change_count: int) -> Version:
+        """Return the version that this commit gives a path."""
+        return replace(self._node.pending, parent_ns=self._node.ledger[tree.path].version.at_ns, changes=change_count)
+
+    def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
+        """Add a path, which `transaction` has taken already."""
+        self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
+        if self.outdated():
+            with self._node.failing(tree.path):
+                old = self._node.current(tree)
+                owners = sync_peers.unpack(self._node, tree, manifest)
+                changes = manifest.changes_since(old) if old else None
+            self.offers[tree.path] = replace(self.offers[tree.path], changes=changes, owners=owners)
+
+    def prepare(self) -> bool:
+        """Let each node fetch, stage and validate. Returns False if nothing is offered."""
+        node = self._node
+        if not self.offers:
+            self.report("unchanged", version=max(node.versions().held.values(), default=Version()).number)
+            return False
+        for name, answer in list(self._answers.items()):
+            held = answer.versions.held
+            is_level = all(held[path] == node.ledger[path].version for path in self.offers if path in held)
+            if not (is_level and answer.is_ready):
+                del self._answers[name]
+                self._on_step("skipped", name, {"is_gone": False})
+        overwrites = "overwrite" in self._request.accept
+        own = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
+        self.ask([node.me, *self._answers], calls.PrepareVersions(self.offers, overwrites), own)
+        return True
+
+    def commit(self) -> FarmError | None:
+        """Make the offers count. Returns why a node does not serve them, though they are published."""
+        node = self._node
+        version = node.pending
+        newest = {path: offer.version for path, offer in self.offers.items()}
+        failures = {}
+
+        def commit(name: str) -> None:
+            try:
+                self.transaction.commit() if name == node.me else self._ask(name, calls.CommitVersions())
+            except FarmError as error:
+                failures[name] = error
+            else:
+                if name not in node.settings.witnesses:
+                    self._on_step("switched", name, {"version": version.number})
+
+        self.members()
+        self._gather({name: partial(commit, name) for name in (node.me, *self._answers)})
+        if failures.keys() >= {node.me, *self._answers} and node.ledger[next(iter(newest))].version != version:
+            raise failures[node.me]
+        node.ledger.hear(dict.fromkeys(newest, version))
+        for name in self._channels.keys() - self._answers.keys():  # They must give their clients away now.
+            with suppress(FarmError):
+                self._gather({name: partial(self._ask, name, calls.ExchangeVersions(newest))})
+        data = {"version": version.number, "paths": list(newest), "by": version.by}
+        node.emit("sync.published", f"version {version.number} of {', '.join(newest)} is published", data)
+        for name, error in failures.items():
+            try:
+                self._excuse(name, error)
+            except FarmError:
+                return SYNC_INCOMPLETE.error(version=version.number, peer=name, cause=error.cause)
+        return None
+
+    def conclude(self, failure: FarmError | None) -> None:
+        """Raise what `commit` has returned, or report the success."""
+        if failure is not None:
+            raise failure
+        self.report("published", version=self._node.pending.number, paths=list(self.offers))
+
+    # -- calls ------------------------------------------------------------------------------------------------------
+
+    def ask(self, names: Sequence[str], call: calls.SyncPeerCall[_T], own: Callable[[], _T]) -> dict[str, _T]:
+        """Call these nodes at once; this node does `own`. Returns the answers of those that still take part."""
+        work: dict[str, Callable[[], _T]] = {self._node.me: own} if self._node.me in names else {}
+        return self._gather(work | {name: partial(self._ask, name, call) for name in names if name in self._answers})
+
+    def _ask(self, name: str, call: calls.SyncPeerCall[_T]) -> _T:
+        return self._channels[name].ask(call, on_step=lambda one: self._on_step(one.step, name, one.values))
+
+    def _gather(self, work: Mapping[str, Callable[[], _T]]) -> dict[str, _T]:
+        running = {name: in_thread(call) for name, call in work.items()}
+        while wait(running.values(), _POLL_S).not_done:
+            for name in (name for name in running if name in self._channels and self._is_gone(name)):
+                self._channels[name].cut()
+        results = {}
+        for name, future in running.items():
+            try:
+                results[name] = future.result()
+            except FarmError as error:
+                self._excuse(name, error)
+        return results
+
+    def _is_gone(self, name: str) -> bool:
+        return bool(members := self._node.members) and name not in members
+
+    def _excuse(self, name: str, error: FarmError) -> None:
+        """Go on without a node whose connection has failed, if it leaves the view. Else raise `error`."""
+        if not SYNC_UNREACHABLE.matches(error) or error.values["peer"] != name:
+            raise error
+        if name not in self._node.settings.witnesses and not self._wait_for(partial(self._is_gone, name)):
+            raise error
+        self._drop(name)
+
+    def _drop(self, name: str) -> None:
+        self._channels.pop(name).cut()
+        self._answers.pop(name, None)
+        if name not in self._node.settings.witnesses:
+            self._on_step("skipped", name, {"is_gone": True})

@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes the files of a version. Raises OSError and FarmError."""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.files.durable import write_all
+from farmd.base.files.handles import scoped
+from farmd.findings.catalogue.sync import SYNC_UNKNOWN_OWNER
+from farmd.sync import trees
+from farmd.sync.changes import parent_of
+from farmd.sync.manifest import BLOCK_BYTES, LABEL, Listing, Manifest, ManifestEntry, OwnerNames
+from farmd.trees import attributes
+
+_ZEROS = bytes(BLOCK_BYTES)
+
+
+class TreeExtractor:
+    """Writes `version` of the shared path `path` on the node `me`. `count` gets the bytes of each piece."""
+
+    def __init__(
+        self,
+        version: Manifest,
+        path: str,
+        me: str,
+        patterns: trees.Patterns,
+        count: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self.version = version
+        self._subject = {"path": path, "me": me}
+        self._patterns = patterns
+        self._count = count
+        self._owners = OwnerNames()
+        self._linked: dict[str, str] = {}
+
+    def give_permissions(self, root: Path, directories: Iterable[str]) -> None:
+        """Give these directories of `root` the permissions that they have in the version."""
+        for name in directories:
+            if (entry := self.version.entry(name)) is not None:
+                with trees.opened(root, name) as fd:
+                    self._give(fd, entry)
+
+    def extract(self, root: Path, names: Iterable[str]) -> None:
+        """Make these names, with all below them. `root` has their parents, and no other user can reach it."""
+        tops: dict[str, Listing] = {}
+        for name in sorted(names):
+            if (entry := self.version.entry(name)) is not None:
+                tops.setdefault(parent_of(name), {})[os.path.basename(name)] = entry
+        left = [below for folder, listing in tops.items() for below in self._fill(root, folder, listing)]
+        while left:
+            folder, directory = left.pop()
+            left += self._fill(root, folder, self.version.listing(directory))
+
+    def _fill(self, root: Path, folder: str, listing: Listing) -> list[tuple[str, ManifestEntry]]:
+        """Make these entries of one directory. Returns the directories among them, which are still empty."""
+        directories = []
+        with trees.opened(root, folder) as parent:
+            inherits = bool(attributes.extended(parent).keys() - {LABEL})  # Such as a default ACL.
+            for last, entry in listing.items():
+                name = trees.joined(folder, last)
+                if trees.is_excluded(self._patterns, name):
+                    continue
+                if not stat.S_ISREG(entry.mode):
+                    self._make_other(parent, last, entry)
+                    directories += [(name, entry)] if entry.is_directory else []
+                elif not (entry.inode and self._link(root, parent, name, entry)):
+                    self._make_file(parent, last, entry, inherits=inherits)
+        return directories
+
+    def _link(self, root: Path, parent: int, name: str, entry: ManifestEntry) -> bool:
+        """Make a hard link to an equal file, if one was made before."""
+        if (first := self._linked.setdefault(repr(entry), name)) != name:
+            with suppress(OSError):
+                os.link(root / first, os.path.basename(name), dst_dir_fd=parent, follow_symlinks=False)
+                return True
+        return False
+
+    def _make_file(self, parent: int, last: str, entry: ManifestEntry, *, inherits: bool) -> None:
+        with scoped(os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)) as fd:
+            offset = 0
+            for digest in self.version.blocks(entry):
+                block = self.version.packs.get(digest)
+                if block != _ZEROS:  # Else it stays a hole.
+                    write_all(fd, block, offset)
+                self._count(len(block))
+                offset += BLOCK_BYTES
+                if not offset % trees.WRITE_BEHIND_BYTES:
+                    trees.begin_flush(fd)
+            if entry.size >= BLOCK_BYTES:
+                os.ftruncate(fd, entry.size)
+            if inherits or entry.extended:
+                self._give(fd, entry)
+                return
+            os.fchown(fd, *self._numbers(entry))
+            os.fchmod(fd, stat.S_IMODE(entry.mode))
+            os.utime(fd, ns=(time.time_ns(), entry.mtime_ns))
+
+    def _make_other(self, parent: int, last: str, entry: ManifestEntry) -> None:
+        if entry.is_directory:
+            os.mkdir(last, 0o700, dir_fd=parent)
+        elif stat.S_ISLNK(entry.mode):
+            os.symlink(entry.data, last, dir_fd=parent)
+        else:
+            os.mknod(last, stat.S_IFMT(entry.mode), int(entry.data), dir_fd=parent)
+        with scoped(os.open(last, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)) as fd:
+            self._give(fd, entry)
+
+    def _give(self, fd: int, entry: ManifestEntry) -> None:
+        uid, gid = self._numbers(entry)
+        label = {name: value for name, value in attributes.extended(fd).items() if name == LABEL}
+        mtime_ns = time.time_ns() if entry.is_directory else entry.mtime_ns
+        mode = stat.S_IMODE(entry.mode)
+        attributes.apply(fd, {"m": mode, "u": uid, "g": gid, "t": mtime_ns, "x": label | entry.extended})
+
+    def _numbers(self, entry: ManifestEntry) -> tuple[int, int]:
+        if (uid := self._owners.uid(entry.user)) is None:
+            raise SYNC_UNKNOWN_OWNER.error(kind="user", name=entry.user, **self._subject)
+        if (gid := self._owners.gid(entry.group)) is None:
+            raise SYNC_UNKNOWN_OWNER.error(kind="group", name=entry.group, **self._subject)
+        return uid, gid

@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Fetches the blobs of a version that this node lacks. Raises OSError and FarmError."""
+
+from __future__ import annotations
+
+import errno
+import stat
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+
+from farmd.sync.manifest import BLOCK_BYTES, Manifest, ManifestEntry
+from farmd.sync.packs import Digest, Packs
+from farmd.sync.peer_calls import FetchBlobs
+from farmd.sync.wire import SyncChannel
+
+_BLOBS_PER_CALL = 8192
+
+
+def fetch(channel: SyncChannel, path: str, new: Manifest, old: Manifest | None, count: Callable[[int], None]) -> None:
+    """Complete `new`, one level of directories at a time. `old` is complete, so what it has is not looked at."""
+    level = [(new.root, old.root if old else None)]
+    while level:
+        _fetch_lacking(channel, path, new.packs, (entry.data for entry, _ in level), count)
+        deeper: list[tuple[ManifestEntry, ManifestEntry | None]] = []
+        blocks = (digest for entry, before in level for digest in _blocks_in(new, entry, before, deeper))
+        _fetch_lacking(channel, path, new.packs, blocks, count)
+        level = deeper
+
+
+def _blocks_in(
+    version: Manifest,
+    entry: ManifestEntry,
+    before: ManifestEntry | None,
+    deeper: list[tuple[ManifestEntry, ManifestEntry | None]],
+) -> Iterator[Digest]:
+    """Yield the blocks that a directory or a large file names itself. Its other new entries are added to `deeper`."""
+    if not entry.is_directory:
+        yield from version.blocks(entry)
+    known = version.listing(before)
+    for name, one in version.listing(entry).items():
+        if one == known.get(name):
+            continue
+        if one.is_directory or one.size > BLOCK_BYTES:
+            deeper.append((one, known.get(name)))
+        elif stat.S_ISREG(one.mode):
+            yield one.data
+
+
+def _fetch_lacking(
+    channel: SyncChannel, path: str, packs: Packs, digests: Iterable[Digest], count: Callable[[int], None]
+) -> None:
+    lacking = (digest for digest in digests if digest not in packs)
+    while wanted := set(islice(lacking, _BLOBS_PER_CALL)):
+        for length in channel.ask(FetchBlobs(path, list(wanted))):
+            wanted.discard(packs.put(channel.read(length)))
+            count(length)
+        if wanted:
+            raise OSError(errno.EBADMSG, f"what {channel.peer} has sent does not match its checksums")

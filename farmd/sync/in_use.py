@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What running programs hold of a directory. A mount or a working directory stays with its inode after a rename."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.files.mount_table import MountTable, lines_of, unescaped
+
+_DELETED = b"//deleted"
+
+
+def mount_points(top: Path) -> list[str]:
+    """Return the names below `top` at which something is mounted."""
+    return [below(one.path, top) for one in MountTable().entries if one.path.is_relative_to(top)]
+
+
+def held(top: Path) -> Iterator[str]:
+    """Yield the names below `top` that are a mount point, mounted elsewhere, or a working directory."""
+    yield from mount_points(top)
+    yield from (name for _, name, is_deleted in _mounted_from(top) if not is_deleted)
+    for process in _processes():
+        with suppress(OSError, ValueError):
+            yield below(Path(os.readlink(f"{process}/cwd")), top)
+
+
+def outdated_mounts(live: Path, displaced: Path) -> set[str]:
+    """Return the names of which a program, such as a container, has mounted what is no longer in `live`."""
+    return {name for top, name, is_deleted in _mounted_from(displaced, live) if is_deleted or top == displaced}
+
+
+def below(path: Path, top: Path) -> str:
+    """Return the name of `path` below `top`. Raises ValueError."""
+    return "/".join(path.relative_to(top).parts)
+
+
+def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
+    """Yield what any process has mounted elsewhere: the first of `tops` that has it, its name, and if it is deleted."""
+    views = {}  # A table lists what its process's root leads to.
+    for process in _processes():
+        with suppress(OSError):
+            views[os.readlink(f"{process}/ns/mnt"), os.stat(f"{process}/root").st_ino] = process
+    sources: set[tuple[bytes, ...]] = set()
+    for process in views.values():
+        with suppress(OSError):
+            sources.update(tuple(line.split(b" ")[2:4]) for line in lines_of(Path(process, "mountinfo")))
+    own = MountTable()
+    places = [(top, place) for top in tops if (place := own.location(top)) is not None]
+    for device, word in sources:
+        root = unescaped(word.removesuffix(_DELETED))
+        for top, place in places:
+            if device.decode() == place.device and root.is_relative_to(place.inside):
+                yield top, below(root, place.inside), word.endswith(_DELETED)
+                break
+
+
+def _processes() -> list[str]:
+    return [f"/proc/{name}" for name in os.listdir("/proc") if name.isdigit()]

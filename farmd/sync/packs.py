@@ -1,0 +1,216 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps *blobs*, each once and named by its checksum, in a few large files. Everything here may raise OSError.
+
+A *pack* is written once: its blobs, then the digest and length of each, then their count and `_MAGIC`. New blobs go to
+the pack `new`, which counts only after `commit` has renamed it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import BinaryIO
+
+from farmd.base.files.durable import sync_folder
+from farmd.sync.trees import WRITE_BEHIND_BYTES, begin_flush
+from farmd.trees.checksum import hasher
+
+Digest = str
+DIGEST_LETTERS = 32
+BATCH_BYTES = 1 << 20
+
+_MAGIC = b"farmpak1"
+_ROW = struct.Struct("<16sI")
+_END = struct.Struct("<Q8s")
+_PLACE = struct.Struct(">IQI")
+"""A blob's pack, offset and length. As bytes they take little memory, and sort in the order of the disk."""
+_MOST_PACKS = 64
+
+
+class Packs:
+    """One thread may write. After `drain` any number may read."""
+
+    def __init__(self, folder: Path, seed: str) -> None:
+        self._folder = folder
+        self.digest_of = hasher(seed.encode())
+        self._places: dict[Digest, bytes] = {}
+        self._files: dict[int, BinaryIO] = {}
+        self._new: BinaryIO | None = None
+        self._number = 1
+        self._rows = bytearray()
+        self._written_bytes = 0
+        self._flushed_bytes = 0
+        self._is_sealed = False
+
+    def load(self) -> None:
+        """Read which blobs are there. Those of a damaged pack are missing."""
+        self.close()
+        numbers = sorted(int(file.stem) for file in self._folder.glob("*.pack") if file.stem.isdecimal())
+        for number in numbers:
+            self._files[number] = self._path(number).open("rb", buffering=0)
+            offset = 0
+            for digest, length in _ROW.iter_unpack(_rows_of(self._files[number].fileno())):
+                self._places[digest.hex()] = _PLACE.pack(number, offset, length)
+                offset += length
+        self._number = max(numbers, default=0) + 1
+
+    def close(self) -> None:
+        """Close all files, and drop what is not committed."""
+        self.discard()
+        for file in self._files.values():
+            file.close()
+        self._files = {}
+        self._places = {}
+
+    def _path(self, number: int) -> Path:
+        return self._folder / f"{number}.pack"
+
+    # -- reading ----------------------------------------------------------------------------------------------------
+
+    def __contains__(self, digest: Digest) -> bool:
+        return digest in self._places
+
+    def get(self, digest: Digest) -> bytes:
+        """Return a blob, checked against its name."""
+        if (place := self._places.get(digest)) is not None:
+            number, offset, length = _PLACE.unpack(place)
+            if number == self._number:
+                self.drain()
+            data = os.pread(self._files[number].fileno(), length, offset)
+            if self.digest_of(data) == digest:
+                return data
+        raise self._damage()
+
+    def read_many(self, digests: Iterable[Digest]) -> tuple[list[int], Iterator[bytes]]:
+        """Return the blobs' lengths in the order of the disk, and their bytes in large pieces, unchecked."""
+        try:
+            places = [_PLACE.unpack(one) for one in sorted(self._places[digest] for digest in digests)]
+        except KeyError:
+            raise self._damage() from None
+        runs: list[list[int]] = []
+        end = None
+        for number, offset, length in places:
+            if (number, offset) == end and runs[-1][2] < BATCH_BYTES:
+                runs[-1][2] += length
+            else:
+                runs.append([number, offset, length])
+            end = number, offset + length
+        return [length for _, _, length in places], (self._read(*run) for run in runs)
+
+    def _read(self, number: int, offset: int, length: int) -> bytes:
+        file = self._files.get(number)
+        if file is None or len(data := os.pread(file.fileno(), length, offset)) < length:
+            raise self._damage()
+        return data
+
+    def _damage(self) -> OSError:
+        cause = "it is damaged. Remove this folder, and the node fetches the current version again"
+        return OSError(errno.EBADMSG, cause, str(self._folder))
+
+    # -- writing ----------------------------------------------------------------------------------------------------
+
+    def put(self, data: bytes) -> Digest:
+        """Add a blob unless it is there, and return its name."""
+        digest = self.digest_of(data)
+        if digest not in self._places:
+            new = self._new or self._begin()
+            new.write(data)
+            self._places[digest] = _PLACE.pack(self._number, self._written_bytes, len(data))
+            self._rows += _ROW.pack(bytes.fromhex(digest), len(data))
+            self._written_bytes += len(data)
+            if self._written_bytes - self._flushed_bytes >= WRITE_BEHIND_BYTES:
+                begin_flush(new.fileno())
+                self._flushed_bytes = self._written_bytes
+        return digest
+
+    def _begin(self) -> BinaryIO:
+        file = self._folder / "new"
+        self._new = file.open("xb", buffering=BATCH_BYTES)
+        self._files[self._number] = file.open("rb", buffering=0)
+        return self._new
+
+    def drain(self) -> None:
+        """Hand the new blobs to the kernel."""
+        if self._new is not None:
+            self._new.flush()
+
+    def seal(self) -> None:
+        """Make the new blobs durable. Only `commit` or `discard` may follow."""
+        if self._new is not None and not self._is_sealed:
+            self._new.write(self._rows + _END.pack(len(self._rows) // _ROW.size, _MAGIC))
+            self._new.flush()
+            os.fsync(self._new.fileno())
+            self._is_sealed = True
+
+    def commit(self) -> None:
+        """Keep the new blobs."""
+        if self._new is not None:
+            self.seal()
+            (self._folder / "new").rename(self._path(self._number))
+            self._number += 1
+            self._end()
+            sync_folder(self._folder)
+
+    def discard(self) -> None:
+        """Drop the new blobs."""
+        for digest, _ in _ROW.iter_unpack(self._rows):
+            del self._places[digest.hex()]
+        self._end()
+        if file := self._files.pop(self._number, None):
+            file.close()
+        (self._folder / "new").unlink(missing_ok=True)
+
+    def _end(self) -> None:
+        if self._new is not None:
+            with suppress(OSError):  # After a full disk, it tries to write once more.
+                self._new.close()
+        self._new = None
+        self._rows = bytearray()
+        self._written_bytes = 0
+        self._flushed_bytes = 0
+        self._is_sealed = False
+
+    def retain(self, needed: Collection[Digest]) -> None:
+        """Free the room of other blobs: rewrite the packs that are half unused, and the smallest of too many."""
+        self._places = {digest: place for digest, place in self._places.items() if digest in needed}
+        used_bytes: Counter[int] = Counter()
+        for number, _, length in map(_PLACE.unpack, self._places.values()):
+            used_bytes[number] += length + _ROW.size
+        self._remove(self._files.keys() - used_bytes.keys())  # First, since this works on a full disk.
+        old = {one for one, file in self._files.items() if 2 * used_bytes[one] < os.fstat(file.fileno()).st_size}
+        if len(self._files) > _MOST_PACKS:
+            old.update(number for number, _ in islice(used_bytes.most_common(), _MOST_PACKS // 2, None))
+        moved = {digest: place for digest, place in self._places.items() if _PLACE.unpack(place)[0] in old}
+        try:
+            for digest in moved:
+                data = self.get(digest)
+                del self._places[digest]
+                self.put(data)
+            self.commit()
+        except OSError:
+            try:
+                self.discard()
+            finally:
+                self._places |= moved
+            raise
+        self._remove(old)
+
+    def _remove(self, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self._files.pop(number).close()
+            self._path(number).unlink()
+
+
+def _rows_of(fd: int) -> bytes:
+    end = os.fstat(fd).st_size - _END.size
+    if end < 0:
+        return b""
+    count, magic = _END.unpack(os.pread(fd, _END.size, end))
+    length = count * _ROW.size
+    return os.pread(fd, length, end - length) if magic == _MAGIC and length <= end else b""

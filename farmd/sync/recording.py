@@ -1,0 +1,183 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads files into a version. Raises OSError and FarmError.
+
+Sockets are left out: each belongs to the program that listens on it.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+from collections.abc import Callable
+from pathlib import Path
+
+from farmd.base.errors import FarmError
+from farmd.base.files.handles import scoped
+from farmd.findings.catalogue.sync import SYNC_UNREADABLE
+from farmd.sync import trees
+from farmd.sync.changes import ChangeKind, Changes, above, parent_of, readable
+from farmd.sync.manifest import BLOCK_BYTES, LABEL, Listing, Manifest, ManifestEntry, OwnerNames, put_listing
+from farmd.sync.packs import Digest, Packs
+from farmd.trees import attributes
+from farmd.trees.beneath import GONE
+
+_TRIES = 3
+
+
+class TreeRecorder:
+    """Reads the directory `source` for the shared path `path`. `count` gets the bytes of each piece."""
+
+    def __init__(
+        self,
+        packs: Packs,
+        source: Path,
+        path: str,
+        patterns: trees.Patterns,
+        count: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self._packs = packs
+        self._source = source
+        self._path = path
+        self._patterns = patterns
+        self._count = count
+        self._owners = OwnerNames()
+        self._site = ""
+        self._released: Manifest | None = None
+
+    def whole(self) -> Manifest:
+        """Return all of `source` as a version."""
+        if (root := self._tree("")) is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(self._source))
+        return Manifest(self._packs, root)
+
+    def changed(self, base: Manifest, changes: Changes) -> Manifest:
+        """Return `base` with what `source` has at these names."""
+        edits: dict[str, ManifestEntry | None] = {}
+        for name in sorted(changes):
+            if changes[name] is not ChangeKind.PERMISSIONS:
+                edits[name] = self._tree(name) if trees.is_directory(self._source, name) else self._single(name)
+            elif (old := base.entry(name)) is not None:
+                with trees.opened(self._source, name) as fd:
+                    edits[name] = self._directory(fd)._replace(data=old.data)
+        return base.edited(edits)
+
+    def release(self, base: Manifest, site: str) -> Manifest:
+        """Return `base` with the entries of `source` in its directory `site`.
+
+        A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
+        permissions; a new one gets those of the directory above it.
+        """
+        self._site = site
+        self._released = base
+        edits = {}
+        folder = base.root
+        for name in reversed([site, *above(site)]):
+            folder = base.entry(name) or folder._replace(data=put_listing(self._packs, {}))
+            if not folder.is_directory:
+                raise OSError(errno.ENOTDIR, "it is a link or a file, and not a directory", name)
+            edits[name] = folder
+        return base.edited(edits | {site: folder._replace(data=self.whole().root.data)})
+
+    def _tree(self, top: str) -> ManifestEntry | None:
+        """Any user can nest directories without limit, so this does not recurse."""
+        way = [first] if (first := self._enter(top)) else []
+        while way:
+            name, folder, listing, left = way[-1]
+            if left:
+                way += filter(None, [self._enter(trees.joined(name, left.pop()))])
+                continue
+            way.pop()
+            if (base := self._released) is not None:
+                old = base.listing(base.entry(self._shared(name)))
+                listing = {last: _as_released(one, old.get(last)) for last, one in listing.items()}
+            folder = folder._replace(data=put_listing(self._packs, listing))
+            if not way:
+                return folder
+            way[-1][2][os.path.basename(name)] = folder
+        return None
+
+    def _shared(self, name: str) -> str:
+        return trees.joined(self._site, name) if name else self._site
+
+    def _enter(self, name: str) -> tuple[str, ManifestEntry, Listing, list[str]] | None:
+        """Read a directory's files. Returns its name, its own entry, theirs, and the directories in it."""
+        listing: Listing = {}
+        folders = []
+        shared = self._shared(name)
+        try:
+            with trees.opened(self._source, name) as fd, os.scandir(fd) as entries:
+                for one in entries:
+                    if trees.is_excluded(self._patterns, trees.joined(shared, one.name)):
+                        continue
+                    if one.is_dir(follow_symlinks=False):
+                        folders.append(one.name)
+                    elif entry := self._leaf(fd, name, one.name, is_file=one.is_file(follow_symlinks=False)):
+                        listing[one.name] = entry
+                return name, self._directory(fd), listing, folders
+        except OSError as error:
+            if error.errno == errno.EXDEV:
+                raise self._unreadable(name, "a file system is mounted there") from error
+            if error.errno in GONE and not trees.is_directory(self._source, name):
+                return None
+            raise
+
+    def _directory(self, fd: int) -> ManifestEntry:
+        return self._entry(os.fstat(fd), attributes.extended(fd), 0, "")._replace(mtime_ns=0, inode=0)
+
+    def _single(self, name: str) -> ManifestEntry | None:
+        if (found := trees.about(self._source, name)) is None:
+            return None
+        with trees.opened(self._source, parent_of(name)) as fd:
+            return self._leaf(fd, parent_of(name), os.path.basename(name), is_file=stat.S_ISREG(found.st_mode))
+
+    def _leaf(self, parent: int, folder: str, last: str, *, is_file: bool) -> ManifestEntry | None:
+        """Anything but a directory. Only a file is really opened: a device would act on that."""
+        for _ in range(_TRIES):
+            try:
+                fd = os.open(last, trees.READING if is_file else os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+            except FileNotFoundError:
+                return None
+            except OSError as error:
+                raise self._unreadable(trees.joined(folder, last), os.strerror(error.errno or 0)) from error
+            with scoped(fd):
+                found = os.fstat(fd)
+                if stat.S_ISSOCK(found.st_mode):
+                    return None
+                if stat.S_ISREG(found.st_mode) != is_file or stat.S_ISDIR(found.st_mode):
+                    break
+                if not is_file:
+                    data = os.readlink("", dir_fd=fd) if stat.S_ISLNK(found.st_mode) else str(found.st_rdev)
+                    return self._entry(found, attributes.extended(fd), 0, data)
+                data = self._contents(fd, found.st_size)
+                after = os.fstat(fd)
+                if after.st_ctime_ns == found.st_ctime_ns and after.st_size == found.st_size:
+                    return self._entry(found, attributes.extended(fd, is_open=True), found.st_size, data)
+        raise self._unreadable(trees.joined(folder, last), "it changes all the time")
+
+    def _contents(self, fd: int, size: int) -> Digest:
+        if size <= BLOCK_BYTES:
+            self._count(size)
+            return self._packs.put(os.read(fd, size))
+        digests = bytearray()
+        for offset in range(0, size, BLOCK_BYTES):
+            digests += bytes.fromhex(self._packs.put(os.pread(fd, BLOCK_BYTES, offset)))
+            self._count(BLOCK_BYTES)
+        return self._packs.put(bytes(digests))
+
+    def _entry(self, found: os.stat_result, extended: dict[str, str], size: int, data: str) -> ManifestEntry:
+        user = self._owners.user(found.st_uid)
+        group = self._owners.group(found.st_gid)
+        inode = found.st_ino if found.st_nlink > 1 else 0
+        return ManifestEntry(found.st_mode, user, group, extended, size, data, found.st_mtime_ns, inode)
+
+    def _unreadable(self, name: str, cause: str) -> FarmError:
+        return SYNC_UNREADABLE.error(path=self._path, name=readable(name) or ".", cause=cause)
+
+
+def _as_released(new: ManifestEntry, old: ManifestEntry | None) -> ManifestEntry:
+    extended = {name: value for name, value in new.extended.items() if name != LABEL}
+    if old is not None and LABEL in old.extended:
+        extended[LABEL] = old.extended[LABEL]
+    new = new._replace(extended=extended)
+    return old if old is not None and new._replace(mtime_ns=old.mtime_ns, inode=old.inode) == old else new
