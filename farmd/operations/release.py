@@ -54,7 +54,9 @@ class StagedRelease:
     def prepare(self) -> Steps[bool]:
         """Wait until all nodes have staged and validated it. Returns False if it changes nothing."""
         step = yield from self._job.follow(lambda one: one["step"] == "prepared")
-        if step is not None:
+        if step is None:
+            yield self._job.result()
+        else:
             self.path = step["values"]["path"]
             self.nodes = step["values"]["nodes"]
             self.version = step["values"]["version"]
