@@ -147,6 +147,31 @@ def test_a_publication_reaches_all_visitors_and_so_does_its_rollback(lab, visito
     assert visitors.pages() == {"first"}
 
 
+def test_a_broken_release_reaches_no_visitor_and_a_good_one_reaches_all(lab, visitors, commits):
+    deploy = "farmctl deploy /var/tmp/release --to /var/www/html --check-timeout 2"
+    must(lab, "node1", "mkdir /var/tmp/release; install -m 600 /etc/hostname /var/tmp/release/index.html")
+
+    refused = lab.server("node1").run(deploy.split())
+
+    assert (refused.returncode, "403" in refused.stderr) == (1, True), refused
+    assert {visit.error or visit.page for visit in visitors.take()} <= {"first"}
+    must(lab, "node1", f"cd /var/tmp/release; echo released >index.html; chmod 644 index.html; {deploy}")
+    assert visitors.pages() == {"released"}
+    must(lab, "node2", "farmctl sync rollback")
+    assert runs_of_postgresql(commits) == 1
+
+
+def test_a_restart_on_all_nodes_fails_no_visitor(lab):
+    def masters():
+        return {must(lab, node, "systemctl show -P InvocationID nginx") for node in NODES}
+
+    before = masters()
+
+    must(lab, "node1", "farmctl module restart nginx --node all")
+
+    assert not masters() & before
+
+
 def test_an_apply_serves_a_new_vip_on_all_nodes_and_leaves_the_database_running(lab, commits):
     file = lab.server("node3").path("/etc/farmd/farm.toml")
     file.write_text(file.read_text() + SECOND_SITE)
