@@ -17,6 +17,7 @@ from farmd.sync import trees
 from farmd.sync.changes import parent_of
 from farmd.sync.manifest import BLOCK_BYTES, LABEL, Listing, Manifest, ManifestEntry, OwnerNames
 from farmd.trees import attributes
+from farmd.trees.batches import PlainFile, make_plain
 
 _ZEROS = bytes(BLOCK_BYTES)
 
@@ -60,6 +61,7 @@ class TreeExtractor:
     def _fill(self, root: Path, folder: str, listing: Listing) -> list[tuple[str, ManifestEntry]]:
         """Make these entries of one directory. Returns the directories among them, which are still empty."""
         directories = []
+        plain = []
         with trees.opened(root, folder) as parent:
             inherits = bool(attributes.extended(parent).keys() - {LABEL})  # Such as a default ACL.
             for last, entry in listing.items():
@@ -69,9 +71,17 @@ class TreeExtractor:
                 if not stat.S_ISREG(entry.mode):
                     self._make_other(parent, last, entry)
                     directories += [(name, entry)] if entry.is_directory else []
+                elif not (inherits or entry.extended or entry.inode or entry.size > BLOCK_BYTES):
+                    plain.append(last)
                 elif not (entry.inode and self._link(root, parent, name, entry)):
-                    self._make_file(parent, last, entry, inherits=inherits)
+                    self._make_file(parent, last, entry)
+            make_plain(parent, (self._plain(last, listing[last]) for last in plain))
         return directories
+
+    def _plain(self, last: str, entry: ManifestEntry) -> PlainFile:
+        uid, gid = self._numbers(entry)
+        self._count(entry.size)
+        return last, entry.mode, uid, gid, entry.mtime_ns, self.version.packs.get(entry.data)
 
     def _link(self, root: Path, parent: int, name: str, entry: ManifestEntry) -> bool:
         """Make a hard link to an equal file, if one was made before."""
@@ -81,7 +91,7 @@ class TreeExtractor:
                 return True
         return False
 
-    def _make_file(self, parent: int, last: str, entry: ManifestEntry, *, inherits: bool) -> None:
+    def _make_file(self, parent: int, last: str, entry: ManifestEntry) -> None:
         with scoped(os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)) as fd:
             offset = 0
             for digest in self.version.blocks(entry):
@@ -94,12 +104,7 @@ class TreeExtractor:
                     trees.begin_flush(fd)
             if entry.size >= BLOCK_BYTES:
                 os.ftruncate(fd, entry.size)
-            if inherits or entry.extended:
-                self._give(fd, entry)
-                return
-            os.fchown(fd, *self._numbers(entry))
-            os.fchmod(fd, stat.S_IMODE(entry.mode))
-            os.utime(fd, ns=(time.time_ns(), entry.mtime_ns))
+            self._give(fd, entry)
 
     def _make_other(self, parent: int, last: str, entry: ManifestEntry) -> None:
         if entry.is_directory:

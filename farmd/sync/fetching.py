@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import errno
 import stat
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice
+from itertools import accumulate, islice, pairwise
 
 from farmd.sync.manifest import BLOCK_BYTES, Manifest, ManifestEntry
 from farmd.sync.packs import Digest, Packs
@@ -51,8 +52,20 @@ def _fetch_lacking(
 ) -> None:
     lacking = (digest for digest in digests if digest not in packs)
     while wanted := set(islice(lacking, _BLOBS_PER_CALL)):
-        for length in channel.ask(FetchBlobs(path, list(wanted))):
-            wanted.discard(packs.put(channel.read(length)))
-            count(length)
+        lengths = channel.ask(FetchBlobs(path, list(wanted)))
+        wanted.difference_update(map(packs.put, _receive(channel, lengths, count)))
         if wanted:
             raise OSError(errno.EBADMSG, f"what {channel.peer} has sent does not match its checksums")
+
+
+def _receive(channel: SyncChannel, lengths: list[int], count: Callable[[int], None]) -> Iterator[bytes]:
+    """Yield blobs of these lengths. Small ones are read together."""
+    ends = list(accumulate(lengths, initial=0))
+    first = 0
+    while first < len(lengths):
+        start = ends[first]
+        last = min(bisect_left(ends, start + BLOCK_BYTES), len(lengths))
+        data = channel.read(ends[last] - start)
+        count(len(data))
+        yield from [data[begin - start : end - start] for begin, end in pairwise(ends[first : last + 1])]
+        first = last

@@ -20,6 +20,7 @@ from farmd.sync.changes import ChangeKind, Changes, above, parent_of, readable
 from farmd.sync.manifest import BLOCK_BYTES, LABEL, Listing, Manifest, ManifestEntry, OwnerNames, put_listing
 from farmd.sync.packs import Digest, Packs
 from farmd.trees import attributes
+from farmd.trees.batches import read_plain
 from farmd.trees.beneath import GONE
 
 _TRIES = 3
@@ -104,6 +105,7 @@ class TreeRecorder:
         """Read a directory's files. Returns its name, its own entry, theirs, and the directories in it."""
         listing: Listing = {}
         folders = []
+        files = []
         shared = self._shared(name)
         try:
             with trees.opened(self._source, name) as fd, os.scandir(fd) as entries:
@@ -112,15 +114,29 @@ class TreeRecorder:
                         continue
                     if one.is_dir(follow_symlinks=False):
                         folders.append(one.name)
-                    elif entry := self._leaf(fd, name, one.name, is_file=one.is_file(follow_symlinks=False)):
+                    elif one.is_file(follow_symlinks=False):
+                        files.append(one.name)
+                    elif entry := self._leaf(fd, name, one.name, is_file=False):
                         listing[one.name] = entry
-                return name, self._directory(fd), listing, folders
+                return name, self._directory(fd), listing | self._files(fd, name, sorted(files)), folders
         except OSError as error:
             if error.errno == errno.EXDEV:
                 raise self._unreadable(name, "a file system is mounted there") from error
             if error.errno in GONE and not trees.is_directory(self._source, name):
                 return None
             raise
+
+    def _files(self, parent: int, folder: str, names: list[str]) -> Listing:
+        listing = {}
+        for last, mode, uid, gid, mtime_ns, data in read_plain(parent, names, BLOCK_BYTES):
+            user = self._owners.user(uid)
+            group = self._owners.group(gid)
+            listing[last] = ManifestEntry(mode, user, group, {}, len(data), self._packs.put(data), mtime_ns, 0)
+            self._count(len(data))
+        for last in names:
+            if last not in listing and (entry := self._leaf(parent, folder, last, is_file=True)):
+                listing[last] = entry
+        return listing
 
     def _directory(self, fd: int) -> ManifestEntry:
         return self._entry(os.fstat(fd), attributes.extended(fd), 0, "")._replace(mtime_ns=0, inode=0)

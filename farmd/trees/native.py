@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import os
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
 
 PIECE_BYTES, PIECES = 1 << 16, 1 << 24
@@ -18,6 +18,7 @@ DIGEST_BYTES = 16
 """The size of one digest of `digest_blocks`."""
 
 
+@cache
 def library() -> tuple[Any, Any]:
     """`ffi` and `lib` of cffi for `cext/mirror`. The library is loaded at the first call."""
     from farmd._mirrorfs import ffi, lib
@@ -36,8 +37,7 @@ def excludes(patterns: tuple[str, ...], path: bytes) -> bool:
     """Whether `patterns` exclude `path` or a directory above it. `path` begins below the replicated directory."""
     if not patterns:
         return False
-    ffi, lib = library()
-    return bool(lib.mirror_excludes(pattern_lines(patterns), ffi.new("char[]", path)))
+    return bool(library()[1].mirror_excludes(pattern_lines(patterns), path))
 
 
 @lru_cache(maxsize=4)
