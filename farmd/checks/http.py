@@ -31,17 +31,23 @@ class HttpCheck(ModuleProbe):
         slow_s: float | None = None,
         lasts_s: float | None = None,
         reached: Callable[[str], str] = str,
+        *,
+        host: str = "",
     ) -> None:
         """Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
 
         `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
+        `host`: the site's name, for the Host header and SNI, if it is not that in `url`.
         """
         parts = urlsplit(url)
         self._secure = parts.scheme == "https"
         self._host = reached(parts.hostname or "")
         self._port = parts.port or (443 if self._secure else 80)
         self._path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        self._server_name = host or self._host
         self._name = parts.netloc.rpartition("@")[2]
+        if host:
+            self._name = f"{host}:{parts.port}" if parts.port else host
         self._status = status
         self._text = None if text is None else text.encode()
         self._slow_s = slow_s
@@ -75,7 +81,7 @@ class HttpCheck(ModuleProbe):
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         if not self._secure:
             return await connect(self._host, self._port)
-        return await connect(self._host, self._port, ssl=tls.unchecked(), server_hostname=self._host)
+        return await connect(self._host, self._port, ssl=tls.unchecked(), server_hostname=self._server_name)
 
     def _check_certificate(self, writer: asyncio.StreamWriter) -> None:
         from cryptography.x509 import load_der_x509_certificate  # Slow to import, and few checks need it.

@@ -38,7 +38,9 @@ def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    return HttpCheck(check.target, check.status, check.text, check.slow_s, check.certificate_s, around.reached)
+    return HttpCheck(
+        check.target, check.status, check.text, check.slow_s, check.certificate_s, around.reached, host=check.host
+    )
 
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:

@@ -47,6 +47,7 @@ _WAITS = (CheckKind.PING, CheckKind.INTERFACE, CheckKind.MODULE)
 """Kinds that are about what the application needs: by default it waits for it."""
 _ONLY_FOR = {
     "speaks": ("tcp",),
+    "host": ("http",),
     "status": ("http",),
     "text": ("http", "dns"),
     "slower_than": ("http",),
@@ -206,6 +207,7 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
         rise=table.rise,
         fall=table.fall or usual.fall,
         speaks=table.speaks,
+        host=table.host,
         status=table.status,
         text=table.text,
         slow_s=table.slower_than,

@@ -108,6 +108,14 @@ def _user(value: object) -> str:
     return value
 
 
+def _host(value: object) -> str:
+    with suppress(UnicodeError):
+        if isinstance(value, str) and re.fullmatch(r"[\w.-]{1,253}", name := value.encode("idna").decode()):
+            return name.lower().removesuffix(".")
+    hint = 'Write one such as "www.example.com". Scheme, port and path belong in "http".'
+    raise refuse(f"is {shown(value)}, not the name of a site", hint, trimmed(value))
+
+
 def _failback(value: object) -> bool | tuple[str, ...]:
     if isinstance(value, list) and all(isinstance(one, str) for one in value):
         return tuple(value) or False
@@ -207,6 +215,7 @@ class CheckTable(Table):
     rise: Annotated[int, Field(ge=1, le=100)] = 1
     fall: Annotated[int | None, Field(ge=1, le=100)] = None
     speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis"))] = ""
+    host: Annotated[str, PlainValidator(_host)] = ""
     status: Annotated[int | None, Field(ge=100, le=599)] = None
     text: str | None = None
     slower_than: Duration | None = None

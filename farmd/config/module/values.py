@@ -179,6 +179,8 @@ class ModuleCheck:
     """It passes only on the application's own leader, so its failure makes a node a standby."""
     nodes: tuple[str, ...] = ()
     """Where it runs; none: everywhere."""
+    host: str = ""
+    """http: the site's name, for the Host header and SNI; "": that in the URL."""
 
     @property
     def resource(self) -> str:

@@ -227,6 +227,7 @@ def _check(check: ModuleCheck, *, is_floating: bool) -> Iterator[str]:
         ("rise", check.rise, 1),
         ("fall", check.fall, usual.fall),
         ("speaks", check.speaks, ""),
+        ("host", check.host, ""),
         ("status", check.status, None),
         ("text", check.text, None),
         ("slower_than", None if check.slow_s is None else _duration(check.slow_s), None),

@@ -204,6 +204,19 @@ async def test_a_certificate_that_ends_soon(tmp_path: Path) -> None:
         assert f"the certificate of 127.0.0.1:{port} ends on 2" in await said(build(check, CheckContext()))
 
 
+async def test_the_host_is_named_in_the_handshake(tmp_path: Path) -> None:
+    (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "pem")
+    names = []
+    tls.sni_callback = lambda _, name, __: names.append(name)
+
+    async with served(b"HTTP/1.1 502 Bad Gateway\r\n\r\n", tls) as port:
+        check = ModuleCheck(CheckKind.HTTP, "x", f"https://127.0.0.1:{port}/", host="shop.example")
+        assert f"shop.example:{port}/ answered 502" in await said(build(check, CheckContext()))
+    assert names == ["shop.example"]
+
+
 async def test_processes_are_counted_by_name_and_command_line() -> None:
     with subprocess.Popen(["sleep", "54321"]) as process:  # noqa: ASYNC220 - nothing else runs in this loop
         await asyncio.sleep(0.2)
