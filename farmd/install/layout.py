@@ -34,6 +34,8 @@ FILES = {
     Path("/usr/lib/sysusers.d/farmd.conf"): _HERE / "conf/sysusers.conf",
     Path("/usr/lib/tmpfiles.d/farmd.conf"): _HERE / "conf/tmpfiles.conf",
     HOME / "reload-nginx": _HERE / "scripts/reload-nginx",
+    HOME / "reload-apache": _HERE / "scripts/reload-nginx",
+    HOME / "reload-php-fpm": _HERE / "scripts/reload-php-fpm",
     HOME / "around-dpkg": _HERE / "scripts/around-dpkg",
     DPKG_HOOKS: _HERE / "conf/dpkg.cfg",
     NEEDRESTART: _HERE / "conf/needrestart.conf",
