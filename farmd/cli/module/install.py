@@ -179,7 +179,7 @@ def add(
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
-    If the module exists, a ready module adds the ports that it lacks, with their checks, and shows the difference. Your
+    If the module exists, a ready module adds what it lacks, such as ports and sites, and shows the difference. Your
     settings and files stay. A module of mode mirror, or for another application, is refused.
 
     A folder or package replaces a module of the same name. The old files are kept: see `farmctl module undo`.

@@ -14,18 +14,21 @@ from farmd.findings.catalogue.operations import MODULE_EXISTS
 
 
 def extended(text: str, plan: str, file: Path) -> str:
-    """Return the module.toml `text` with the new ports of `plan` and their checks. Nothing in it changes or goes.
+    """Return the module.toml `text` with what is new in `plan`. Nothing in it goes.
 
-    A module without shared paths also gets those of the plan. Raises Refused if the plan is for another application.
+    Only a module without shared paths gets further ones. Raises Refused if the plan is for another application.
     """
     old = parse_module(text, file)
     new = parse_module(plan, file)
     if not _is_same_application(old, new):
         raise MODULE_EXISTS.error(module=old.name)
     planned = values_of(plan)
-    edits = [Append(("vip",), {"address": str(vip)}) for vip in new.vips if vip not in old.vips]
+    edits: list[Append | Set] = [Append(("vip",), {"address": str(vip)}) for vip in new.vips if vip not in old.vips]
     if not old.floating:  # That has all ports.
         edits += _new_ports(old, new, planned)
+    # They start after the others: appending keeps the comments in the list.
+    edits += [Append(("services",), unit) for unit in new.services if not _has_unit(old, unit)]
+    edits += _new_in_shared(old, new)
     if not old.shared:
         edits += [Append(("shared",), table) for table in planned.get("shared", ())]
     return edit(text, *edits, file=str(file))
@@ -44,22 +47,49 @@ def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:
         return False
     if new.floating:  # It names no service: only its checks say what it is for.
         return old.floating and {one.target for one in new.checks} <= {one.target for one in old.checks}
-    units = {unit.removesuffix(".service") for unit in old.services}
-    return all(unit.removesuffix(".service") in units for unit in new.services)
+    return all(_has_unit(old, unit) for unit in new.services[-1:])  # Those before it are its backends.
+
+
+def _has_unit(module: ModuleConfig, unit: str) -> bool:
+    return unit.removesuffix(".service") in {one.removesuffix(".service") for one in module.services}
+
+
+def _new_in_shared(old: ModuleConfig, new: ModuleConfig) -> Iterator[Append | Set]:
+    """Yield the exclusions and reloads that the paths of `old` lack. A command that a person wrote stays as it is."""
+    planned = {one.path: one for one in new.shared}
+    for i, have in enumerate(old.shared):
+        wanted = planned.get(have.path, have)
+        yield from (Append(("shared", i, "exclude"), one) for one in wanted.exclude if one not in have.exclude)
+        if _commands(have.reload) < _commands(wanted.reload):
+            yield Set(("shared", i, "reload_command"), wanted.reload)
+
+
+def _commands(line: str) -> set[str]:
+    return set(filter(None, line.split(" && ")))
 
 
 def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) -> Iterator[Append]:
-    """Yield rules for the ports that `old` lacks, and checks only for those: a person may have replaced the others."""
+    """Yield rules for the ports that `old` lacks, and checks for those and for new sites.
+
+    A person may have replaced the checks of the other ports.
+    """
     ports = set()
     for rule, table in zip(new.rules, planned.get("rule", ()), strict=True):
         if not any(_covers(one, rule) for one in old.rules):
             ports.add(rule.ports[0])
             yield Append(("rule",), table | {"vip": str(rule.vip)} if set(old.vips) - {rule.vip} else table)
     checks = [one for one in new.checks if one.kind is not CheckKind.SERVICE]
+    sites = {(one.host or one.endpoint()[0], one.endpoint()[1]) for one in old.checks}
     for check, table in zip(checks, planned.get("check", ()), strict=True):
-        if (port := check.endpoint()[1]) in ports and all(one.target != check.target for one in old.checks):
+        port = check.endpoint()[1]
+        if check.host:
+            is_new = (check.host, port) not in sites
+        else:
+            is_new = port in ports and all(one.target != check.target for one in old.checks)
+        if is_new:
             is_taken = any(one.name == check.name for one in old.checks)
-            yield Append(("check",), table | {"name": f"port-{port}"} if is_taken else table)
+            other_name = f"site-{check.name}" if check.host else f"port-{port}"
+            yield Append(("check",), table | {"name": other_name} if is_taken else table)
 
 
 def _covers(rule: ModuleRule, other: ModuleRule) -> bool:

@@ -8,28 +8,32 @@ from collections.abc import Iterable, Sequence
 from farmd.config.edit import Append, edit
 from farmd.config.shared_paths import SharedPath
 
+WEB_ROOT = "/var/www"
+SCRIPTS = "/usr/lib/farmd"
+_LOCAL = (".git", ".hg", ".svn", "__pycache__")
+"""Programs write there even when they only read the site, as `git status` does."""
 _SETTINGS = {
     "nginx": {"/etc/nginx": "nginx -t -q"},
     "apache": {"/etc/apache2": "apache2ctl -t", "/etc/httpd": "httpd -t"},
 }
 """By ready module: where distributions keep its settings, and the command that validates them."""
-_RELOADS = {"nginx": "/usr/lib/farmd/reload-nginx", "apache": "systemctl try-reload-or-restart"}
+WEB_SERVERS = tuple(_SETTINGS)
+_RELOADS = {"nginx": f"{SCRIPTS}/reload-nginx", "apache": "systemctl try-reload-or-restart"}
 """What reloads a unit. It succeeds on a node where the unit is stopped."""
 
 
-def proposed(ready: str, unit: str) -> list[SharedPath]:
-    """What the ready module `ready` may share, if these directories exist."""
-    if ready not in _SETTINGS:
-        return []
+def proposed(ready: str, unit: str, site_reloads: Sequence[str]) -> list[SharedPath]:
+    """What `ready`, one of `WEB_SERVERS`, may share, if these directories exist."""
     reload = f"{_RELOADS[ready]} {unit}"
-    settings = [SharedPath(path, validate=check, reload=reload) for path, check in _SETTINGS[ready].items()]
-    return [*settings, SharedPath("/var/www")]
+    settings = [SharedPath(path, _LOCAL, validate=check, reload=reload) for path, check in _SETTINGS[ready].items()]
+    return [*settings, SharedPath(WEB_ROOT, _LOCAL, reload=" && ".join(site_reloads))]
 
 
 def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
-    """The module.toml for certbot. Whatever is validated and reloaded for `others` may use its certificates."""
-    validate = " && ".join(dict.fromkeys(one.validate for one in others if one.validate and not one.nodes))
-    reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload and not one.nodes))
+    """The module.toml for certbot. Whatever reads its settings from `others` may use the certificates."""
+    others = [one for one in others if not one.nodes and one.path != WEB_ROOT]
+    validate = " && ".join(dict.fromkeys(one.validate for one in others if one.validate))
+    reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload))
     shared = SharedPath("/etc/letsencrypt", validate=validate, reload=reload, auto=True, certbot=True)
     head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
     return with_shared(head, [shared])

@@ -18,14 +18,14 @@ from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed
 from farmd.compat.balance import maybe_too_old
-from farmd.config.edit import Set, edit
+from farmd.config.edit import Append, Set, edit
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
-from farmd.config.module.reader import MODULE_FILE
-from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
-from farmd.config.shared_paths import overlap
+from farmd.config.module.reader import MODULE_FILE, parse_module
+from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
+from farmd.config.shared_paths import SharedPath, overlap
 from farmd.config.toml_text import inline, tables
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
@@ -45,7 +45,7 @@ from farmd.host import datafolders
 from farmd.joining.caller import PORT
 from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.module_options import ReadyOptions
-from farmd.modules import catalogue
+from farmd.modules import catalogue, website
 from farmd.revisions.change_lock import has_majority
 from farmd.revisions.files import AUTHORITY
 
@@ -78,8 +78,13 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     found = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
     data["lease_ms"] = config.timing.lease_ms
-    await _propose_balance(data, found, config, nodes)
-    await _propose_shared(data, name, config, nodes)
+    if tables(found.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM:
+        is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
+        old = await maybe_too_old(nodes) if is_managed else []
+        if name in sharing.WEB_SERVERS:
+            reloads = await _propose_sites(data, name, config, old)
+            await _propose_shared(data, sharing.proposed(name, found.unit, reloads), found.unit, config, nodes)
+        _propose_balance(data, found, config, old)
     if wanted.image:
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
@@ -97,21 +102,35 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     return data
 
 
-async def _propose_balance(
-    data: PlanData, found: catalogue.ModulePlan, config: FarmConfig, nodes: ClusterNodes
-) -> None:
-    """Let a new module that runs on all nodes follow load, if all members can read the keys for that."""
-    taken = {unit.removesuffix(".service") for module in config.modules for unit in module.services}
-    if (
-        tables(found.text).get("mode", ModuleMode.FARM) != ModuleMode.FARM
-        or found.unit.removesuffix(".service") in taken
-    ):
+def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
+    names = {unit, unit.removesuffix(".service"), f"{unit}.service"}
+    return next((module for module in config.modules if names.intersection(module.services)), None)
+
+
+async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> list[str]:
+    """Add a web server's backends and the checks of its sites to a plan. Returns the reloads for the sites' files."""
+    planned = parse_module(data["text"], Path(name, MODULE_FILE))
+    found = await website.propose(name, planned, config)
+    data["notes"] += found.notes
+    if old and (found.checks or found.reloads):  # Those members lack the key `host`, and the scripts.
+        data["notes"].append(
+            f"sites get no checks and reloads of their own, because farmd on {listed(old)} is older or does not "
+            "answer. When all servers run this release, add the module again"
+        )
+        found = website.SiteProposal(found.services)
+    services = Set(("services",), [*found.services, *planned.services])
+    data["text"] = edit(data["text"], services, *(Append(("check",), one) for one in found.checks), file=MODULE_FILE)
+    return found.reloads
+
+
+def _propose_balance(data: PlanData, found: catalogue.ModulePlan, config: FarmConfig, old: Sequence[str]) -> None:
+    """Let a new module follow load, unless there are `old` members, which could not read the keys for that."""
+    if _module_of(found.unit, config):
         return
     settings: dict[str, object] = {"balance": Balance.LOAD.value}
     if found.access_logs:
         settings["access_log"] = list(found.access_logs)
-    is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
-    if is_managed and (old := await maybe_too_old(nodes)):
+    if old:
         lines = listed([f"`{key} = {inline(value)}`" for key, value in settings.items()])
         data["notes"].append(
             f"shares will not follow load, because farmd on {listed(old)} is older or does not answer. "
@@ -121,17 +140,17 @@ async def _propose_balance(
     data["text"] = edit(data["text"], *(Set((key,), value) for key, value in settings.items()), file=MODULE_FILE)
 
 
-async def _propose_shared(data: PlanData, name: str, config: FarmConfig, nodes: ClusterNodes) -> None:
-    """Add the ready module's shared paths to a plan. A module that is added again keeps those that it has."""
-    if (unit := next(iter(tables(data["text"]).get("services", ())), None)) is None:
-        return
-    if own := [one for module in config.modules if unit in module.services for one in module.shared]:
-        data["text"] = sharing.with_shared(data["text"], own)
+async def _propose_shared(
+    data: PlanData, proposed: Sequence[SharedPath], unit: str, config: FarmConfig, nodes: ClusterNodes
+) -> None:
+    """Add shared paths to a plan. For a module that has some already, only those are planned."""
+    if (module := _module_of(unit, config)) and (own := {one.path for one in module.shared}):
+        data["text"] = sharing.with_shared(data["text"], [one for one in proposed if one.path in own])
         return
     taken = [one.path for one in config.shared] + [
         d for one in config.modules if one.pair for d in one.pair.directories
     ]
-    free = [one for one in sharing.proposed(name, unit) if not any(overlap(Path(one.path), Path(t)) for t in taken)]
+    free = [one for one in proposed if not any(overlap(Path(one.path), Path(t)) for t in taken)]
     if not (shared := await asyncio.to_thread(lambda: [one for one in free if Path(one.path).is_dir()])):
         return
     answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([one.path for one in shared])

@@ -34,10 +34,10 @@ def farm(*paths, modules=()):
 
 
 def test_what_farmctl_proposes_is_read_back():
-    web = module(with_shared("", proposed("nginx", "nginx")))
+    web = module(with_shared("", proposed("nginx", "nginx", ["reload-php"])))
     (certificates,) = module(certbot_module("certbot.timer", web.shared)).shared
 
-    assert list(web.shared) == proposed("nginx", "nginx")
+    assert list(web.shared) == proposed("nginx", "nginx", ["reload-php"])
     assert module(render_module(web)).shared == web.shared
     assert (certificates.validate, certificates.certbot) == ("nginx -t -q", True)
     assert farm("/srv/a/", modules=[web]).shared_paths == ("/etc/nginx", "/srv/a", "/var/www")

@@ -101,6 +101,30 @@ def test_only_a_module_without_shared_paths_gets_the_planned_ones():
     assert extended(ours, planned, FILE) == ours
 
 
+SITE = '\n[[check]]\nhttp = "http://192.0.2.77/"\nhost = "shop.example"\nname = "shop"\n'
+SHARED = '\n[[shared]]\npath = "/var/www"\n'
+WITH_PHP = (
+    PLAN.replace('["nginx"]', '["php", "nginx"]') + SITE + SHARED + 'exclude = [".git"]\nreload_command = "a && b"\n'
+)
+
+
+@pytest.mark.parametrize(("ours", "reload"), [("", "a && b"), ("b", "a && b"), ("b && ours", "b && ours")])
+def test_a_new_site_brings_its_check_service_and_reload_once(ours, reload):
+    text = extended(f'{PLAN}{SHARED}exclude = ["/cache"]\nreload_command = "{ours}"\n', WITH_PHP, FILE)
+    module = parse_module(text, FILE)
+
+    assert (module.services, module.checks[-1].host) == (("nginx", "php"), "shop.example")
+    assert (module.shared[0].exclude, module.shared[0].reload) == (("/cache", ".git"), reload)
+    assert extended(text, WITH_PHP, FILE) == text
+    assert extended(text, PLAN + SHARED, FILE) == text
+
+
+def test_a_site_whose_check_was_changed_gets_no_second_one():
+    ours = PLAN + SITE.replace('77/"', '77/health"')
+
+    assert extended(ours, PLAN + SITE, FILE) == ours
+
+
 @pytest.mark.parametrize(
     "plan",
     [
