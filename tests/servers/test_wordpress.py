@@ -1,0 +1,271 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The guide to WordPress on bare servers: deployments under wrk, power cuts, and a second PHP site beside it.
+
+There are 20 deployments, or 4 with `--rotate`.
+"""
+
+import json
+import re
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import cycle
+
+import pytest
+
+from farmd.base.errors import FarmError
+from farmd.lab import load
+from farmd.lab.farm import Farm
+from farmd.lab.plan import VIP
+from farmd.model.nodes import Power
+from tests.acceptance.visitors import AS_INSTALLED
+from tests.servers.bytecode import install_on_all
+from tests.servers.database import NODES, PAIR
+from tests.servers.documents import ROOT, blocks, recipe
+from tests.servers.installing import must
+from tests.servers.terminal import HERE, follow, in_lab, type_in
+
+pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
+
+GUIDE = "how-to/wordpress.md"
+PACKAGES = ("php-fpm", "mariadb-server", "wordpress", "wordpress-theme-twentytwentyone", "git", "rsync")
+SITE = "http://www.example.com"
+SHOP = "http://shop.example.com"
+MODULE = "/etc/farmd/modules/nginx/module.toml"
+PLUGIN = "wp-content/mu-plugins/lab.php"
+_OFFLINE = 'add_filter("pre_http_request", fn() => new WP_Error("lab", "no network"));'
+_FAULTS = (
+    f"""echo 'add_action("wp_footer", fn() => exit);' >>{PLUGIN}""",  # Half a page, with status 200.
+    f"echo 'no syntax' >>{PLUGIN}",
+    "rm wp-includes/query.php",
+    "sed -i /DB_USER/s/wordpress/nobody/ wp-config.php",
+    "rm index.php",
+)
+_JUDGE = """
+local seen = {}
+function delay() return 100 end
+function response(status, headers, body)
+  local is_whole = status == 200 and body:find("</html>", 1, true)
+  local line = (is_whole and "page " or "wrong " .. status .. os.date(" %T ")) .. tostring(headers["Node"])
+  if not seen[line] then seen[line] = true; print(line); io.flush() end
+end
+"""
+_SHOP = r"""
+mkdir /var/www/shop
+echo '<?php echo "shop";' >/var/www/shop/index.php
+echo 'server { server_name shop.example.com; root /var/www/shop; index index.php;
+    location ~ \.php$ { include snippets/fastcgi-php.conf; fastcgi_pass unix:/run/php/php-fpm.sock; }
+}' >/etc/nginx/conf.d/shop.conf
+"""
+
+
+def plugin(release):
+    """Return commands for a release's directory. They make it name itself, and keep it from calling the internet."""
+    return f"""mkdir -p $(dirname {PLUGIN}); echo '<?php header("Release: {release}"); {_OFFLINE}' >{PLUGIN}"""
+
+
+def curl(lab, *words, node=""):
+    """Return what a browser with cookies gets from the VIP, or from `node`."""
+    address = lab.plan.host(node).addresses[0].ip if node else VIP
+    jar = str(lab.plan.directory / "cookies")
+    options = ["-sS", "--fail-with-body", "-m", "90", "--connect-to", f"::{address}:", "-b", jar, "-c", jar]
+    done = lab.exec("client1", ["curl", *options, *words])
+    return done.stderr + done.stdout
+
+
+def prepare(lab, package):
+    must(lab, "node3", "systemctl disable --now mariadb nginx")
+    for node in PAIR:
+        must(lab, node, f"{AS_INSTALLED}mkdir -p {HERE}/db; cd /usr/share/wordpress; {plugin(0)}")
+        example = ROOT / "examples/wordpress"
+        for file in (one for one in example.rglob("*") if one.is_file()):
+            (lab.server(node).path(HERE) / file.relative_to(example)).write_text(in_lab(file.read_text()))
+    install_on_all(lab, package)
+
+
+def install_wordpress(lab):
+    """Do what the guide leaves to a browser, and log in."""
+    form = "weblog_title=Lab&user_name=ann&admin_password=pw&admin_password2=pw&admin_email=ann@example.com"
+    assert "Success!" in curl(lab, f"{SITE}/wp-admin/install.php?step=2", "-d", form)
+    curl(lab, f"{SITE}/wp-login.php", "-d", "log=ann&pwd=pw")
+
+
+def upload(lab, name, node):
+    """Upload a file that holds its name, with the first login. Returns its URL."""
+    nonce = curl(lab, f"{SITE}/wp-admin/admin-ajax.php?action=rest-nonce", node=node)
+    assert nonce.isalnum(), nonce
+    headers = (f"X-WP-Nonce: {nonce}", f"Content-Disposition: attachment; filename={name}", "Content-Type: text/plain")
+    answer = curl(lab, f"{SITE}/?rest_route=/wp/v2/media", "-d", name, *(f"-H{one}" for one in headers), node=node)
+    assert "source_url" in answer, answer
+    return json.loads(answer)["source_url"]
+
+
+def assert_kept(lab, urls, nodes):
+    for node in nodes:
+        assert "Howdy" in curl(lab, SITE, node=node)
+        media = json.loads(curl(lab, f"{SITE}/?rest_route=/wp/v2/media", node=node))
+        assert set(urls) <= {one["source_url"] for one in media}
+        assert [curl(lab, url, node=node) for url in urls] == [url.rpartition("/")[2] for url in urls]
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers, package):
+    lab = module_servers(len(NODES), clients=1, packages=PACKAGES)
+    prepare(lab, package)
+    steps = blocks(ROOT / "docs" / GUIDE, "sh")
+    follow(lab, steps[:6], "node1 node2", "node1", "node2", "node3", "node1", "node1")
+    install_wordpress(lab)
+    must(lab, "node1", f"sed -i s/client-ip/client-ip-port/ {MODULE}")  # wrk has one address.
+    type_in(lab, "node1", steps[6])
+    for node in PAIR:
+        type_in(lab, node, recipe(GUIDE, "make-release /srv") + "sync --file-system /")
+    return lab
+
+
+@pytest.fixture(autouse=True)
+def logs(lab):
+    yield
+    for node in PAIR:
+        with suppress(FarmError):  # pytest shows this after a failure.
+            look = "tail /var/log/nginx/error.log; journalctl -n 80 -u farmd -u farm-sync"
+            print(node, lab.server(node).run(["sh", "-c", look]).stdout)
+
+
+@contextmanager
+def under_wrk(lab):
+    """Each request must get a whole page, and both nodes must have made some."""
+    script = lab.plan.directory / "judge.lua"
+    script.write_text(_JUDGE)
+    log = script.with_suffix(".log")
+    argv = ["wrk", "-t1", "-c3", "-d1200", "--timeout", "10s", "-s", str(script), "-H", "Host: www.example.com"]
+    with log.open("w") as file, subprocess.Popen(lab.command("client1", [*argv, f"http://{VIP}/"]), stdout=file) as wrk:
+        try:
+            yield
+            Farm(lab).wait("both nodes make pages", lambda: all(f"page {one}" in log.read_text() for one in PAIR))
+        finally:
+            wrk.send_signal(signal.SIGINT)
+    print(said := log.read_text())
+    assert (load.parse(said).failed, re.findall("wrong.*", said)) == (0, [])
+
+
+def deploy(lab, node, release, fault="true"):
+    restore = "rsync -a /var/www/wordpress/ ."
+    must(lab, node, f"cd /srv/release; {restore}; {plugin(release)}; {fault}")
+    done = lab.server(node).run(["sh", "-c", recipe(GUIDE, "farmctl deploy")], timeout=300)
+    print(release, done.stdout, done.stderr)
+    return done
+
+
+def releases(lab):
+    return {int(re.search(r"Release: (\d+)", curl(lab, "-I", SITE, node=node))[1]) for node in PAIR}
+
+
+def deploy_each(lab, numbers):
+    """Deploy from each node in turn. One release in four is broken."""
+    faults = cycle(_FAULTS)
+    for number, node in zip(numbers, cycle(PAIR)):
+        if number % 4 == 3:
+            done = deploy(lab, node, number, next(faults))
+            assert (bool(done.returncode), "www.example.com/" in done.stderr) == (True, True)
+            assert releases(lab) == {number - 1}
+        else:
+            assert deploy(lab, node, number).returncode == 0
+            assert releases(lab) == {number}
+
+
+def wait_healthy(lab):
+    for node in PAIR:
+        must(lab, node, "farmctl status --wait 150")
+
+
+def wait_database(lab, node):
+    ask = ["mariadb-admin", "--connect-timeout=1", f"--host={VIP}", "ping"]
+    Farm(lab).wait("the database answers", lambda: not lab.server(node).run(ask).returncode, seconds=120)
+
+
+def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_login(lab, request):
+    count = 20 if request.config.getoption("--rotate") is None else 4
+    urls = [upload(lab, "before.txt", "node2")]
+    switched = lab.server("node2").path(f"/var/www/wordpress/{PLUGIN}")
+
+    with ThreadPoolExecutor() as pool:
+        with under_wrk(lab):
+            deploy_each(lab, range(1, count))
+            # The worst moment: the primary has all clients, and the other node an unchecked release.
+            last = pool.submit(deploy, lab, "node2", count)
+            Farm(lab).wait("node2 has switched", lambda: f"Release: {count}" in switched.read_text(), seconds=90)
+        lab.power("node1", Power.CUT)
+        wait_database(lab, "node2")
+        with under_wrk(lab):
+            is_deployed = last.result().returncode == 0
+            must(lab, "node2", f"curl -s --retry 30 --retry-delay 1 --retry-connrefused http://{VIP}:8080/license.txt")
+            urls.append(upload(lab, "alone.txt", "node2"))
+            assert_kept(lab, urls, ["node2"])
+            lab.power("node1", Power.ON)
+            wait_healthy(lab)
+
+    assert releases(lab) == {count if is_deployed else count - 2}
+    assert_kept(lab, urls, PAIR)
+    must(lab, "node2", "farmctl switchover db")
+    wait_healthy(lab)
+    assert_kept(lab, urls, PAIR)
+
+
+@pytest.fixture(scope="module")
+def shop(lab):
+    must(lab, "node1", f"{_SHOP}farmctl sync")
+
+
+@pytest.mark.usefixtures("shop")
+def test_adding_again_checks_the_new_site_and_drops_nothing(lab):
+    before = must(lab, "node2", f"cat {MODULE}")
+    must(lab, "node1", "farmctl module add nginx --yes")
+    wait_healthy(lab)
+
+    after = must(lab, "node2", f"cat {MODULE}")
+    assert after.startswith(before)
+    assert re.findall(r'host = "(.*)"', after) == ["www.example.com", "shop.example.com"]
+
+
+@pytest.mark.usefixtures("shop")
+def test_after_a_publication_php_follows_a_moved_link_and_has_no_old_file(lab):
+    for release in "12":
+        page = f'<?php require "/var/www/shop/lib.php"; echo {release}, V;'
+        files = f"echo '{page}' >{release}/index.php; echo '<?php const V = {release};' >lib.php"
+        age = f"touch -d 2020-01-01 lib.php {release}/index.php"  # So the opcache takes them, and sees no change.
+        must(
+            lab, "node1", f"cd /var/www/shop; mkdir {release}; {files}; {age}; ln -sfn {release} current; farmctl sync"
+        )
+
+        assert {curl(lab, f"{SHOP}/current/", node=node) for node in PAIR * 4} == {release * 2}
+
+
+@pytest.mark.usefixtures("shop")
+def test_the_reload_of_php_lets_a_request_end(lab):
+    server = lab.server("node2")
+    page = (
+        '<?php touch("/run/lock/began"); sleep(60); usleep(500000); echo "whole";'  # The reload's signal ends a sleep.
+    )
+    as_shipped = "sed -i /^process_control_timeout/d /etc/php/*/fpm/php-fpm.conf"
+    must(lab, "node2", f"{as_shipped}; echo '{page}' >/var/www/shop/slow.php; farmctl sync")
+    with ThreadPoolExecutor() as pool:
+        answer = pool.submit(curl, lab, f"{SHOP}/slow.php", node="node2")
+        Farm(lab).wait("the request runs", server.path("/run/lock/began").exists)
+        must(lab, "node2", "touch /var/www/shop/new; farmctl sync")
+
+    assert answer.result() == "whole"
+
+
+@pytest.mark.usefixtures("shop")
+def test_git_on_another_node_blocks_no_publication(lab):
+    must(lab, "node2", "cd /var/www/shop; git init -q; git add .; git status")
+    must(lab, "node1", "echo news >/var/www/shop/news.txt; farmctl sync")
+
+    assert curl(lab, f"{SHOP}/news.txt", node="node2") == "news\n"
+
+
+def test_a_killed_php_is_started_again(lab):
+    must(lab, "node2", "systemctl kill -s KILL 'php*-fpm.service'")
+
+    Farm(lab).wait("node2 makes pages again", lambda: "Howdy" in curl(lab, SITE, node="node2"), seconds=60)
