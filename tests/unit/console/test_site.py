@@ -32,10 +32,12 @@ from farmd.daemon.admin.history import ConnectionHistory, NodeSeries
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import SESSION_INVALID
+from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
 from farmd.model.rules import Address
 from tests.raising import raises_kind
 from tests.unit import farms
+from tests.unit.console import stage
 from tests.unit.console.browsing import OURS, PASSWORD, Site, send, words
 from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.fake_farmd import member
@@ -154,6 +156,19 @@ async def test_what_one_may_not_do_is_not_there_and_is_refused(site: Site) -> No
     await site.sign_in("admin")
     assert "/order/third-vote" in await site.page("/")
     assert site.farm.asked == []
+
+
+async def test_a_rolling_restart_is_offered_and_its_progress_is_shown(site: Site) -> None:
+    site.farm.current.update(stage.Cluster().said["node1"])
+    turn = {"what": "restart of website", "by": "ops", "turn": "node 2 of 3", "is_draining": True}
+    site.farm.current["problems"] = [ROLL_UNDER_WAY(server="node1", groups=["website"], **turn).as_problem()]
+
+    await site.sign_in("control")
+    assert "/order/restart?modules=website&amp;node=all" in await site.page("/modules/website")
+    assert "one node after the other" in await site.page("/order/restart?modules=website&node=all")
+    overview = words(await site.page("/"))
+    assert "node 2 of 3: node1 lets its requests end" in overview
+    assert "as planned" in overview
 
 
 async def test_a_command_has_no_preview_if_farmd_cannot_predict(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
