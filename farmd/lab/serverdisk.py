@@ -40,6 +40,7 @@ shift 3
 mount -o loop "$image" "$root"
 mount -t proc proc "$root/proc"
 export DEBIAN_FRONTEND=noninteractive
+unset TMPDIR # The disk may have no such folder.
 # A database that starts when it is installed would keep the disk busy, and write into it.
 printf '#!/bin/sh\nexit 101\n' > "$root/usr/sbin/policy-rc.d"
 chmod +x "$root/usr/sbin/policy-rc.d"
