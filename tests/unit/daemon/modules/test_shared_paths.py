@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 
 from farmd.base.errors import NotFound
-from farmd.config.module import sharing
 from farmd.config.module.values import ModuleConfig
 from farmd.config.shared_paths import SharedPath
 from farmd.config.toml_text import tables
@@ -21,9 +20,9 @@ from tests.unit import farms
 
 
 @pytest.fixture
-def propose(tmp_path, monkeypatch):
+def propose(tmp_path):
     """Of three candidates, `/usr` and `/etc` exist."""
-    monkeypatch.setattr(sharing, "proposed", lambda *_: [SharedPath(one) for one in ("/usr", "/etc", "/nothing")])
+    proposed = [SharedPath(one) for one in ("/usr", "/etc", "/nothing")]
 
     def run(answer=None, **config):
         async def call_all(*_):
@@ -31,7 +30,7 @@ def propose(tmp_path, monkeypatch):
 
         data = {"text": 'services = ["nginx"]\n', "notes": []}
         nodes = SimpleNamespace(call_all=call_all)
-        asyncio.run(plan._propose_shared(data, "nginx", replace(farms.config(tmp_path), **config), nodes))
+        asyncio.run(plan._propose_shared(data, proposed, "nginx", replace(farms.config(tmp_path), **config), nodes))
         return tables(data["text"]).get("shared", [])
 
     return run
@@ -46,10 +45,10 @@ def test_nothing_is_proposed_while_a_node_has_the_previous_release(propose):
     assert propose(NotFound("/v1/sync", "there is no such path", "")) == []
 
 
-def test_a_module_that_is_added_again_keeps_its_exclusions(propose):
-    web = ModuleConfig("web", Path(), services=("nginx",), shared=(SharedPath("/srv", ("/uploads",)),))
+def test_a_module_that_is_added_again_shares_no_other_path(propose):
+    web = ModuleConfig("web", Path(), services=("nginx",), shared=(SharedPath("/usr"),))
 
-    assert propose(modules=(web,)) == [{"path": "/srv", "exclude": ["/uploads"]}]
+    assert propose(modules=(web,)) == [{"path": "/usr"}]
 
 
 def test_the_console_gets_a_certificate_only_with_its_key(tmp_path):
