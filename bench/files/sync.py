@@ -3,7 +3,7 @@
 
     sudo .venv/bin/python -m bench.files.sync [--files 100000] [--big-mb 1024] [--rounds 3] [--folder DIR]
 
-It needs 20 GB of disk. The three nodes are namespaces on the cores and the disk of one machine. Each time is of the
+It needs 25 GB of disk. The three nodes are namespaces on the cores and the disk of one machine. Each time is of the
 whole command, and rsync pushes to both nodes at once. `ssh_s` is rsync over ssh with a `sync` in the same login, which
 is as safe as farmd. `rsync_s` is to its daemon, which neither encrypts nor waits for the disk. `disk_s` is one plain
 `cp -a` of the data with a `sync`. The exit status is 1 if a row misses its goal.
@@ -179,6 +179,18 @@ def big_file(bench: SyncBench, size_mb: int, rounds: int) -> dict[str, Any]:
     return {"size_mb": size_mb, "first": first, "part": rounds_of(bench, "big", "file", change, rounds)}
 
 
+def show(few: dict[str, Any], many: dict[str, Any], big: dict[str, Any]) -> bool:
+    """Print the results, and return whether each row meets its goal."""
+    cases = {f"{one['files']:,} files, {key}": one[key] for one in (few, many) for key in ("first", "one")}
+    cases |= {f"{big['size_mb']} MiB, {key}": big[key] for key in ("first", "part")}
+    goals = (1, 1, 1, 0.25, 1, 0.5)
+    cases = {name: one | {"goal": goal} for (name, one), goal in zip(cases.items(), goals, strict=True)}
+    keys = ("farmd_s", "ssh_s", "of_ssh", "goal", "rsync_s", "disk_s")
+    print(table(("case", *keys), [(name, *(one.get(key) or "" for key in keys)) for name, one in cases.items()]))
+    print(f"peak memory of an agent: {few['peak_mb']} MB, then {many['peak_mb']} MB")
+    return all(one["of_ssh"] <= one["goal"] for one in cases.values())
+
+
 def main() -> None:
     """Measure, print and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -200,14 +212,8 @@ def main() -> None:
         finally:
             lab.down()
         publish("sync", {"few": few, "many": many, "big": big})
-    cases = {f"{one['files']:,} files, {key}": one[key] for one in (few, many) for key in ("first", "one")}
-    cases |= {f"{given.big_mb} MiB, {key}": big[key] for key in ("first", "part")}
-    goals = (1, 1, 1, 0.25, 1, 0.5)
-    cases = {name: one | {"goal": goal} for (name, one), goal in zip(cases.items(), goals, strict=True)}
-    keys = ("farmd_s", "ssh_s", "of_ssh", "goal", "rsync_s", "disk_s")
-    print(table(("case", *keys), [(name, *(one.get(key) or "" for key in keys)) for name, one in cases.items()]))
-    print(f"peak memory of an agent: {few['peak_mb']} MB, then {many['peak_mb']} MB")
-    sys.exit(any(one["of_ssh"] > one["goal"] for one in cases.values()))
+        is_met = show(few, many, big)  # To remove the files takes minutes.
+    sys.exit(not is_met)
 
 
 if __name__ == "__main__":
