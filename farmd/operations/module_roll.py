@@ -12,7 +12,7 @@ from farmd.base.errors import NotFound
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
-from farmd.findings.catalogue.rolling import ROLL_SCRIPT_FAILED
+from farmd.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
 from farmd.findings.finding import reworded
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
@@ -25,14 +25,16 @@ if TYPE_CHECKING:
 
 
 def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:
-    """Give `restart` or `stopstart` to each node where the module is started. Each node's answer is a result."""
+    """Give `restart` or `stopstart` to each node. Each node's answer is a result.
+
+    A node that is away, or where the module is stopped, fails the command once the others have had their turn.
+    """
     with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
         before = _where(roll, module)
         started = [node for node, one in before.items() if one["wanted"]]
         if not started:
             raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
-        for node in (node for node in before if node not in started):
-            yield Progress("skipped", f"{module} is stopped on {node}, and stays so", node, kind="warning")
+        stopped = [node for node in before if node not in started]
 
         def take_turn(node: str) -> Steps[None]:
             restart = _restart(roll, node, module, verb, pace.check_s)
@@ -40,6 +42,10 @@ def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "
             yield from restart if node in roll.leases.older else roll.around(node, restart)
 
         finished = yield from roll.each(sorted(started, key=lambda node: before[node]["serving"]), take_turn)
+    if missed := [node for node in (*roll.leases.away, *started) if node not in finished]:
+        raise RESTART_MISSED.error(module=module, missed=missed, finished=finished)
+    if stopped:
+        raise reworded(STOPPED_MODULE_NOT_RESTARTED.error(module=module), subject=f"{module} on {listed(stopped)}")
     yield Progress("done", f"{module} was restarted on {listed(finished)}", outcome="done")
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about operations that go from node to node: restarts, scripts and deployments."""
 
-from farmd.base.errors import BadRequest, FarmError, NotFound, TimedOut
+from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError, TimedOut
 from farmd.findings.finding import refusal
 
 ROLL_BUSY = refusal(
@@ -107,4 +107,11 @@ DEPLOY_TARGET_UNSHARED = refusal(
     "it is in no shared path",
     "Name a shared path, or a directory below one. Shared: {known:,}",
     raises=BadRequest,
+)
+RESTART_MISSED = refusal(
+    "restart-missed",
+    "module {module}",
+    "it was restarted on {finished}, but {missed} could not be reached",
+    "See `farmctl status`. A node that boots starts the module anyway",
+    raises=PeerError,
 )

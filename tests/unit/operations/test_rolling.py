@@ -224,3 +224,10 @@ def test_one_site_does_not_replace_all_sites_by_default(tmp_path):
         find_target(cluster, str(tmp_path / "build/shop"), None)
     with raises_kind(found.DEPLOY_TARGET_UNSHARED):
         find_target(cluster, "", f"{www}2")
+
+
+def test_a_restart_that_misses_a_node_restarts_the_others_and_fails(site):
+    site["b"].state = "failed"
+    with raises_kind(found.RESTART_MISSED, missed=["b"]):
+        run(restart_in_turn(CLUSTER, "web", PACE))
+    assert site.log == ["c restarted", "a restarted"]
