@@ -308,17 +308,18 @@ def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, pa
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda node: lab.server(node).install(recordings.package()), NODES))
     form(lab)
-    must(lab, "node1", "farmctl module add nginx --yes; echo 1 > /var/www/page; farmctl sync --accept overwrite")
-    must(lab, "node1", "echo 2 > /var/www/page; farmctl sync")
+    must(lab, "node1", """printf '\\n[[shared]]\\npath = "/srv"\\n' >> /etc/farmd/farm.toml; farmctl apply""")
+    must(lab, "node1", "echo 1 > /srv/page; farmctl sync")
+    must(lab, "node1", "echo 2 > /srv/page; farmctl sync")
     lab.server("node1").install(package)
     assert_served_by(lab, NODES)
 
     for node, other in (NODES, NODES[::-1]):
-        must(lab, node, f"echo {node} > /var/www/page; farmctl sync")
-        assert must(lab, other, "cat /var/www/page").strip() == node
+        must(lab, node, f"echo {node} > /srv/page; farmctl sync")
+        assert must(lab, other, "cat /srv/page").strip() == node
     must(lab, "node1", "farmctl sync rollback 1")
 
-    assert [must(lab, node, "cat /var/www/page").strip() for node in NODES] == ["1", "1"]
+    assert [must(lab, node, "cat /srv/page").strip() for node in NODES] == ["1", "1"]
     assert_served_by(lab, NODES)
 
 
