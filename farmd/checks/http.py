@@ -8,14 +8,16 @@ import ssl
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from urllib.parse import urlsplit
+from string import punctuation
+from urllib.parse import quote, urldefrag, urljoin, urlsplit
 
 from farmd.base.errors import reason
 from farmd.base.net import tls
-from farmd.base.net.http_client import HttpLine
+from farmd.base.net.http_client import HttpAnswer, HttpLine
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.checks.tcp import connect
 
+_MOST_REDIRECTS = 5
 _MOST_BYTES = 1 << 20
 """How much of a page is read. The text that the page must contain has to be in this part."""
 
@@ -37,7 +39,8 @@ class HttpCheck(ModuleProbe):
         """Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
 
         `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
-        `host`: the site's name, for the Host header and SNI, if it is not that in `url`.
+        `host`: the site's name, for the Host header and SNI, if it is not that in `url`. Without `status`, redirects
+        within that site are followed: many applications answer / before they have loaded their code.
         """
         parts = urlsplit(url)
         self._secure = parts.scheme == "https"
@@ -49,6 +52,7 @@ class HttpCheck(ModuleProbe):
         if host:
             self._name = f"{host}:{parts.port}" if parts.port else host
         self._status = status
+        self._follows = bool(host) and status is None
         self._text = None if text is None else text.encode()
         self._slow_s = slow_s
         self._lasts_s = lasts_s
@@ -56,27 +60,47 @@ class HttpCheck(ModuleProbe):
     async def poll(self) -> str:
         """The status and how long the answer took."""
         began = time.monotonic()
+        asked = [self._path]
+        answer = await self._ask(self._path)
+        # A circle is no failure: the site may want a cookie.
+        while (target := self._redirect(asked[-1], answer)) and target not in asked and len(asked) <= _MOST_REDIRECTS:
+            asked.append(target)
+            answer = await self._ask(target)
+        page = f"{self._name}{asked[-1]}"
+        took_s = time.monotonic() - began
+        status, body = answer.status, answer.body
+        if (status != self._status) if self._status is not None else not 200 <= status < 400:
+            raise CheckFailed(f"{page} answered {status}")
+        if self._text is not None and self._text not in body:
+            raise CheckFailed(f"{page} does not contain {self._text.decode()!r}")
+        if self._slow_s is not None and took_s > self._slow_s:
+            raise CheckFailed(f"{page} took {took_s * 1000:.0f} ms")
+        return f"{status} in {took_s * 1000:.0f} ms"
+
+    async def _ask(self, path: str) -> HttpAnswer:
         reader, writer = await self._connect()
         try:
             if self._lasts_s is not None:
                 self._check_certificate(writer)
             headers = {"Host": self._name, "User-Agent": "farmd", "Connection": "close"}
-            answer = await HttpLine((reader, writer), cut_at=_MOST_BYTES).exchange("GET", self._path, headers)
+            return await HttpLine((reader, writer), cut_at=_MOST_BYTES).exchange("GET", path, headers)
         except OSError as error:
             raise CheckFailed(f"{self._name} gave no answer to HTTP: {reason(error)}") from None
         finally:
             writer.close()
             with suppress(OSError, ssl.SSLError):
                 await writer.wait_closed()
-        took_s = time.monotonic() - began
-        status, body = answer.status, answer.body
-        if (status != self._status) if self._status is not None else not 200 <= status < 400:
-            raise CheckFailed(f"{self._name}{self._path} answered {status}")
-        if self._text is not None and self._text not in body:
-            raise CheckFailed(f"{self._name}{self._path} does not contain {self._text.decode()!r}")
-        if self._slow_s is not None and took_s > self._slow_s:
-            raise CheckFailed(f"{self._name}{self._path} took {took_s * 1000:.0f} ms")
-        return f"{status} in {took_s * 1000:.0f} ms"
+
+    def _redirect(self, path: str, answer: HttpAnswer) -> str:
+        """The path to follow, or "" unless the answer leads to the same scheme, name and port."""
+        if not (self._follows and 300 <= answer.status < 400):
+            return ""
+        site = f"{'https' if self._secure else 'http'}://{self._name}"
+        with suppress(ValueError):
+            target = urldefrag(urljoin(site + path, quote(answer.location, safe=punctuation))).url
+            if target.startswith(f"{site}/"):
+                return target.removeprefix(site)
+        return ""
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         if not self._secure:

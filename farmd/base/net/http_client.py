@@ -26,6 +26,8 @@ class HttpAnswer:
 
     status: int
     body: bytes
+    location: bytes = b""
+    """Where a redirect leads."""
 
 
 class HttpLine:
@@ -64,20 +66,22 @@ class HttpLine:
             self._writer.write(b"".join(piece for piece in pieces if piece))
             await self._writer.drain()
             status, got = 0, bytearray()
+            location = b""
             while True:
                 event = http.next_event()
                 if event is h11.NEED_DATA:
                     http.receive_data(await self._reader.read(_PIECE))
                 elif isinstance(event, h11.Response):
                     status = event.status_code
+                    location = dict(event.headers).get(b"location", b"")
                 elif isinstance(event, h11.Data):
                     got += event.data
                     if 0 < self._cut_at < len(got):
-                        return HttpAnswer(status, bytes(got))
+                        return HttpAnswer(status, bytes(got), location)
                     if len(got) > MOST_BYTES:
                         raise OSError(f"the answer is longer than {MOST_BYTES} bytes")
                 elif isinstance(event, h11.EndOfMessage):
-                    return HttpAnswer(status, bytes(got))
+                    return HttpAnswer(status, bytes(got), location)
                 elif isinstance(event, h11.ConnectionClosed):
                     raise OSError("the connection ended before the answer")
         except h11.ProtocolError as error:

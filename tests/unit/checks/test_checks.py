@@ -217,6 +217,31 @@ async def test_the_host_is_named_in_the_handshake(tmp_path: Path) -> None:
     assert names == ["shop.example"]
 
 
+@pytest.mark.parametrize(
+    ("location", "settings", "expected"),
+    [
+        ("start?id=1#top", {"host": "wiki"}, "/start?id=1 answered 500"),
+        ("http://wiki:PORT/start", {"host": "wiki"}, "/start answered 500"),
+        ("https://wiki:PORT/start", {"host": "wiki"}, "302 in"),
+        ("//other/start", {"host": "wiki"}, "302 in"),
+        ("/", {"host": "wiki"}, "302 in"),
+        ("/start", {"host": "wiki", "status": 302}, "302 in"),
+        ("/start", {}, "302 in"),
+    ],
+)
+async def test_a_named_site_is_followed_to_its_own_pages_only(location, settings, expected):
+    async def answer(reader, writer):
+        is_top = (await reader.readuntil(b"\r\n\r\n")).startswith(b"GET / ")
+        head = f"302 Found\r\nLocation: {location.replace('PORT', str(port))}" if is_top else "500 Broken"
+        writer.write(f"HTTP/1.1 {head}\r\n\r\n".encode())
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1") as server:
+        port = server.sockets[0].getsockname()[1]
+        check = ModuleCheck(CheckKind.HTTP, "x", f"http://127.0.0.1:{port}/", **settings)
+        assert expected in await said(build(check, CheckContext()))
+
+
 async def test_processes_are_counted_by_name_and_command_line() -> None:
     with subprocess.Popen(["sleep", "54321"]) as process:  # noqa: ASYNC220 - nothing else runs in this loop
         await asyncio.sleep(0.2)
