@@ -31,9 +31,9 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
 from farmd.client import Client
 from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
+from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import SyncJob, VersionData
 from farmd.sync import agent_calls as calls
-from farmd.sync.check_results import CheckedNow
 from farmd.sync.deployment import ReleaseJob
 from farmd.sync.gate import SyncStatus
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
@@ -77,7 +77,7 @@ class SyncAgent:
         if serving.done():
             serving.result()
 
-    def _run_checks(self, within_s: float) -> Sequence[CheckedNow]:
+    def _run_checks(self, within_s: float) -> Sequence[CheckOutcome]:
         with suppress(FarmError):  # A farmd that restarts says nothing against a version.
             return Client(Path(self._settings.api_socket)).run_checks(within_s).data["checks"]
         return []

@@ -19,10 +19,10 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
+from farmd.model.rolling import CheckOutcome
 from farmd.model.sync import SharedPathData
 from farmd.sync import copying, trees, wire
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
-from farmd.sync.check_results import CheckedNow
 from farmd.sync.comparing import compare
 from farmd.sync.extracting import TreeExtractor
 from farmd.sync.live import LiveDirectory
@@ -88,7 +88,7 @@ class SyncNode:
         self,
         settings: SyncSettings,
         emit: Callable[[str, str, Mapping[str, Any]], None],
-        run_checks: Callable[[float], Sequence[CheckedNow]],
+        run_checks: Callable[[float], Sequence[CheckOutcome]],
     ) -> None:
         """`run_checks` runs the modules' checks, and repeats the failing ones for at most so many seconds."""
         self.settings = settings

@@ -12,8 +12,8 @@ from typing import Annotated
 
 from farmd.base.net.codec import SPARSE
 from farmd.base.net.declared import DeclaredCall, Reply
+from farmd.model.rolling import CheckOutcome
 from farmd.sync.changes import CheckedChanges
-from farmd.sync.check_results import CheckedNow
 from farmd.sync.copying import Owners, Renumbering
 from farmd.sync.node import SyncWork
 from farmd.sync.versions import PeerVersions, Version
@@ -76,7 +76,7 @@ class FetchBlobs(SyncPeerCall[list[int]], name="blobs", reply_key="lengths"):
     digests: list[str]
 
 
-class RunChecks(SyncPeerCall[Sequence[CheckedNow]], name="checks", reply_key="checks"):
+class RunChecks(SyncPeerCall[Sequence[CheckOutcome]], name="checks", reply_key="checks"):
     """Run the modules' checks, and repeat the failing ones for at most so long."""
 
     within_s: float

@@ -18,10 +18,11 @@ from farmd.findings.catalogue.sync import (
     SYNC_SOURCE_UNHEALTHY,
     SYNC_UNDONE,
 )
+from farmd.model.rolling import CheckOutcome
 from farmd.sync import trees
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.changes import ChangeKind, Changes, first_of
-from farmd.sync.check_results import CheckedNow, ResultsByNode, fails_only_on, newly_failing
+from farmd.sync.check_results import ResultsByNode, fails_only_on, newly_failing
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.peer_calls import RunChecks
@@ -170,7 +171,7 @@ class Publication:
         names = [name for name in self._all.holders() if name not in self._all.outdated()]
         return self._all.ask(names, RunChecks(within_s), partial(self._node.run_checks, within_s))
 
-    def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckedNow] | None:
+    def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
         """A node, and a check that the commit has broken there."""
         if not any(before.values()):
             return None
@@ -182,7 +183,7 @@ class Publication:
                 return newly_failing(before, self._run_checks(_RECOVERS_S))
         return None
 
-    def _undo(self, guarded: list[SharedTree], version: Version, name: str, failing: CheckedNow) -> FarmError:
+    def _undo(self, guarded: list[SharedTree], version: Version, name: str, failing: CheckOutcome) -> FarmError:
         """Roll back, and return the command's error."""
         values = {"version": version.number, "peer": name, **_words(failing)}
         note = f"undoes {version.number}: check {failing['check']} failed on {name}"
@@ -202,5 +203,5 @@ def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is
         report("changes", path=tree.path, count=len(changes), changes=first_of(changes, _SHOWN), is_first=is_first)
 
 
-def _words(result: CheckedNow) -> dict[str, Any]:
+def _words(result: CheckOutcome) -> dict[str, Any]:
     return {"module": result["module"], "check": result["check"], "said": result["said"]}
