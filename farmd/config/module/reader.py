@@ -24,6 +24,7 @@ from farmd.config.module.values import (
     ModuleConfig,
     ModuleHook,
     ModuleMode,
+    ModuleRoute,
     ModuleRule,
     OcfAgent,
     PairConfig,
@@ -124,6 +125,10 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         hooks=tuple(
             ModuleHook(one.command, tuple(one.on), one.user, one.instance, one.group, tuple(one.nodes))
             for one in file.hook
+        ),
+        routes=(
+            *(ModuleRoute(one.ip, nodes=tuple(one.nodes)) for one in file.route),
+            *(ModuleRoute(one.ip, is_rule=True, nodes=tuple(one.nodes)) for one in file.routing_rule),
         ),
         shared=tuple(table.value() for table in file.shared),
         agents=agents,
@@ -325,9 +330,8 @@ def _pair_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    places: list[tuple[str | int, ...]] = [
-        (key,) for key in ("floating", "priorities", "failback", "failback_delay", "hook") if getattr(file, key)
-    ]
+    keys = ("floating", "priorities", "failback", "failback_delay", "hook", "route", "routing_rule")
+    places: list[tuple[str | int, ...]] = [(key,) for key in keys if getattr(file, key)]
     places += [
         ("check", i, key) for i, one in enumerate(file.check) for key in ("weight", "elects") if getattr(one, key)
     ]

@@ -44,6 +44,7 @@ from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
 MAX_SERVICES = 32
+MAX_ROUTES = 256
 MAX_ACCESS_LOGS = 16
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
@@ -230,6 +231,22 @@ class CheckTable(Table):
     nodes: list[Name] = Field(default=[])
 
 
+def _ip_words(value: object) -> str:
+    words = value.split() if isinstance(value, str) else []
+    is_printable = all(word.isprintable() for word in words)
+    if not (is_printable and set(words) - {"-6"}) or words[0] in ("ip", "route", "rule", "add"):
+        step = 'Write only what follows `ip route add` or `ip rule add`, such as "10.0.0.0/8 via 192.0.2.1".'
+        raise refuse(f"is {shown(value)}", step)
+    return " ".join(words)
+
+
+class RouteTable(Table):
+    """One `[[route]]` or `[[routing_rule]]`."""
+
+    ip: Annotated[str, PlainValidator(_ip_words)]
+    nodes: list[Name] = Field(default=[])
+
+
 class HookTable(Table):
     """`[[hook]]`: a command line for changes of state."""
 
@@ -298,5 +315,7 @@ class ModuleFile(Table):
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])
     hook: Annotated[list[HookTable], Field(max_length=1000)] = Field(default=[])
+    route: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES)] = Field(default=[])
+    routing_rule: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES)] = Field(default=[])
     ocf: Annotated[list[OcfTable], Field(max_length=MAX_SERVICES)] = Field(default=[])
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])

@@ -230,6 +230,16 @@ def floating_rules(vips: Iterable[Address]) -> tuple[ModuleRule, ...]:
 
 
 @dataclass(frozen=True, slots=True)
+class ModuleRoute:
+    """A route or a routing rule that the module's owner has, and no other node."""
+
+    ip: str
+    """What follows `ip route add` or `ip rule add`. It begins with `-6` for IPv6 without an address."""
+    is_rule: bool = False
+    nodes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ModuleHook:
     """A command line that runs when the module enters a state on this node."""
 
@@ -352,6 +362,8 @@ class ModuleConfig:
     """Whether a node takes the module from one of a lower priority; or the nodes that do."""
     failback_delay_s: float = 0.0
     hooks: tuple[ModuleHook, ...] = ()
+    routes: tuple[ModuleRoute, ...] = ()
+    """Routes first, then routing rules."""
     agents: tuple[OcfAgent, ...] = ()
     balance: Balance = Balance.FIXED
     access_logs: tuple[Path, ...] = ()
@@ -376,18 +388,18 @@ class ModuleConfig:
         return node in self.pair.nodes if self.pair else self.priority_of(node) > 0
 
     def on_node(self, node: str) -> ModuleConfig:
-        """The module without the checks and hooks that are for other nodes."""
+        """The module without the checks, hooks and routes that are for other nodes."""
         checks = tuple(one for one in self.checks if node in one.nodes or not one.nodes)
-        return replace(
-            self, checks=checks, hooks=tuple(one for one in self.hooks if node in one.nodes or not one.nodes)
-        )
+        hooks = tuple(one for one in self.hooks if node in one.nodes or not one.nodes)
+        routes = tuple(one for one in self.routes if node in one.nodes or not one.nodes)
+        return replace(self, checks=checks, hooks=hooks, routes=routes)
 
     @property
     def named_nodes(self) -> set[str]:
-        """The nodes that its priorities, failback, checks and hooks name."""
+        """The nodes that its priorities, failback, checks, hooks and routes name."""
         failback = self.failback if isinstance(self.failback, tuple) else ()
         lists = [*(check.nodes for check in self.checks), *(hook.nodes for hook in self.hooks)]
-        return {*self.priorities, *failback}.union(*lists)
+        return {*self.priorities, *failback}.union(*lists, *(route.nodes for route in self.routes))
 
     @property
     def has_one_owner(self) -> bool:

@@ -80,6 +80,10 @@ def render_module(module: ModuleConfig) -> str:
             lines += ["", "[[check]]", *_check(check, is_floating=is_floating)]
     for hook in module.hooks:
         lines += ["", "[[hook]]", *_hook(hook)]
+    for route in module.routes:
+        lines += ["", "[[routing_rule]]" if route.is_rule else "[[route]]"]
+        lines += [f"ip = {json.dumps(route.ip, ensure_ascii=False)}"]
+        lines += [f"nodes = {json.dumps(route.nodes)}"] if route.nodes else []
     return with_shared("\n".join(lines).strip() + "\n", module.shared)
 
 
