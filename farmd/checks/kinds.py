@@ -49,10 +49,6 @@ def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     return DnsCheck(name, around.reached(host), port, expected)
 
 
-def _script(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    return ScriptCheck(around.scripts / check.target, check.argument_words(), around.environment, around.group)
-
-
 _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.PROCESS: lambda one, _: ProcessCheck(one.target, one.argument_pattern(), one.at_least, one.at_most),
     CheckKind.SERVICE: lambda one, _: ServiceCheck(one.target),
@@ -61,10 +57,8 @@ _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
     CheckKind.PING: lambda one, _: PingCheck(ip_address(one.target)),
     CheckKind.INTERFACE: lambda one, _: InterfaceCheck(one.target),
     CheckKind.ADDRESS: lambda one, _: AddressCheck(ip_address(one.target)),
-    CheckKind.SCRIPT: _script,
+    CheckKind.SCRIPT: ScriptCheck,
     CheckKind.MODULE: lambda one, around: ModuleStateCheck(one.target, around.module_state),
     CheckKind.DNS: _dns,
-    CheckKind.COMMAND: lambda one, around: CommandCheck(
-        one.name, one.target, one.user, around.environment, around.group
-    ),
+    CheckKind.COMMAND: CommandCheck,
 }

@@ -43,6 +43,7 @@ class PercentageCheck(ModuleProbe):
 
     def __init__(self, check: ModuleProbe, on_change: Callable[[int], None]) -> None:
         self._check = check
+        self.keeps_time = check.keeps_time
         self._on_change = on_change
         self._steady = SteadyPercentage()
 
@@ -53,3 +54,11 @@ class PercentageCheck(ModuleProbe):
         if self._steady.add(percentage_in(line)) != before:
             self._on_change(self._steady.percent)
         return line
+
+    async def changed(self) -> None:
+        """As the check's own."""
+        await self._check.changed()
+
+    def expire(self) -> None:
+        """As the check's own."""
+        self._check.expire()

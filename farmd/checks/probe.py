@@ -20,20 +20,26 @@ class ComingBack(CheckFailed):
     """Not healthy now, but being fixed: a person restarts a service. It counts as a failure after some time only."""
 
 
-class CheckNotRun(Exception):
+class CheckNotRun(RuntimeError):
     """The check has not looked at its subject, so the result is unknown. Its text says why."""
 
 
 class ModuleProbe:
     """One poll of one thing."""
 
+    keeps_time = False
+    """`poll` itself raises TimeoutError at the check's timeout. Otherwise the caller bounds the time."""
+
     async def poll(self) -> str:
-        """What was seen, in a few words. Raises CheckFailed or CheckNotRun. The caller bounds the time."""
+        """What was seen, in a few words. Raises CheckFailed or CheckNotRun."""
         raise NotImplementedError
 
     async def changed(self) -> None:
         """Returns as soon as the kernel knows of a change; a check that has no such hint never returns."""
         await asyncio.Event().wait()
+
+    def expire(self) -> None:
+        """Keep the next poll from using anything that was seen before now."""
 
 
 class BrokenCheck(ModuleProbe):

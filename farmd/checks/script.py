@@ -5,96 +5,75 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from pathlib import Path
 
 from farmd.base.phrases import last_line
-from farmd.base.programs import cut_off, tail
-from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
-from farmd.host import processes, shell, systemd
-from farmd.host.cgroups import ControlGroup
+from farmd.checks.probe import CheckContext, CheckFailed, ModuleProbe
+from farmd.checks.runner.calls import RunProgram
+from farmd.checks.runner.client import run_outside
+from farmd.config.module.values import ModuleCheck
+from farmd.host import shell, systemd
 
-_MOST_BYTES = 64 * 1024
+_RELOAD_S = 10.0
+"""For so long at most, a first failure waits for systemd to end its reloads."""
 
 
-class ScriptCheck(ModuleProbe):
-    """Runs the script at each poll, with all of root's rights. When the script ends, its control group is killed."""
+class ProgramCheck(ModuleProbe):
+    """Runs a program at each poll, outside farmd's sandbox."""
 
-    def __init__(
-        self, path: Path, arguments: Sequence[str], environment: Mapping[str, str], group: ControlGroup
-    ) -> None:
-        self._argv = [str(path), *arguments]
-        self._path = path
-        self._environment = environment
-        self._group = group
+    keeps_time = True
+
+    def __init__(self, name: str, call: RunProgram) -> None:
+        self._name = name
+        self._call = call
+        self._has_failed = False
 
     async def poll(self) -> str:
-        """The script's last line."""
+        """Return the program's last line.
+
+        Many checks ask `systemctl`, which fails or hangs while systemd reloads. Such a run is repeated.
+        """
+        now_s = asyncio.get_running_loop().time
+        until_s = None
+        while True:
+            mark = systemd.reload_mark()
+            try:
+                said = await self._run()
+            except (CheckFailed, TimeoutError):
+                until_s = until_s or now_s() + _RELOAD_S
+                if self._has_failed or not await systemd.has_reloaded(mark, until_s - now_s()):
+                    self._has_failed = True
+                    raise
+            else:
+                self._has_failed = False
+                return said
+
+    async def _run(self) -> str:
+        status, output = await run_outside(self._call)
+        last = last_line(output.encode())[:200]
+        if status:
+            raise CheckFailed(f"{self._name} says: {last}" if last else f"{self._name} ended with status {status}")
+        return last or f"{self._name} says it is healthy"
+
+
+class ScriptCheck(ProgramCheck):
+    """A script of the module, run as root in its own folder."""
+
+    def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
+        self._path = around.scripts / check.target
+        argv = around.group.command([str(self._path), *check.argument_words()])
+        call = RunProgram(argv, dict(around.environment), str(self._path.parent), around.group.name, check.timeout_s)
+        super().__init__(self._path.name, call)
+
+    async def poll(self) -> str:
+        """Return the script's last line."""
         if not os.access(self._path, os.X_OK):
             raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
-        command, name = self._group.command(self._argv), self._path.name
-        argv = systemd.unconfined(command, f"farmd check {name}", self._path.parent, self._environment)
-        return await _evaluate(name, argv, self._environment, self._group)
+        return await super().poll()
 
 
-class CommandCheck(ModuleProbe):
-    """Runs a command line at each poll. People know it by `name`, because the line may hold a password."""
+class CommandCheck(ProgramCheck):
+    """A command line. People know it by the check's name, because the line may hold a password."""
 
-    def __init__(self, name: str, command: str, user: str, environment: Mapping[str, str], group: ControlGroup) -> None:
-        self._name, self._command, self._user, self._environment, self._group = name, command, user, environment, group
-
-    async def poll(self) -> str:
-        """The command's last line."""
-        argv, environment = shell.launcher(self._command, self._user, self._group, self._environment)
-        return await _evaluate(self._name, argv, environment, self._group)
-
-
-async def _evaluate(name: str, argv: Sequence[str], environment: Mapping[str, str], group: ControlGroup) -> str:
-    with only_if_run_in(group):
-        status, output = await run_in(group, argv, environment)
-        last = last_line(output)[:200]
-        if status:
-            raise CheckFailed(f"{name} says: {last}" if last else f"{name} ended with status {status}")
-    return last or f"{name} says it is healthy"
-
-
-@contextmanager
-def only_if_run_in(group: ControlGroup) -> Iterator[None]:
-    """Turn CheckFailed into CheckNotRun if nothing has run in `group`.
-
-    The exit status cannot tell: `systemd-run` ends with 1 for its own failures, too.
-    """
-    before_us = group.used_us() or 0
-    try:
-        yield
-    except CheckFailed as error:
-        if systemd.present() and group.used_us() == before_us:
-            raise CheckNotRun(f"systemd has not started it: {error}") from error
-        raise
-
-
-async def run_in(group: ControlGroup, argv: Sequence[str], environment: Mapping[str, str]) -> tuple[int, bytes]:
-    """The exit status of a command that enters `group`, and the end of its output. Nothing in the group outlives it."""
-    group.make()
-    process = await asyncio.create_subprocess_exec(
-        *argv,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-        env=dict(os.environ) | dict(environment),
-    )
-    assert process.stdout is not None
-    reading = asyncio.create_task(tail(process.stdout, _MOST_BYTES))
-    try:
-        await processes.end_of(process.pid)
-        group.end()  # Processes that the script left behind would keep the pipe open.
-        output = await reading
-    except asyncio.CancelledError:
-        cut_off(process)
-        raise
-    finally:
-        reading.cancel()
-        group.end()
-        status = await process.wait()
-    return status, output
+    def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
+        argv, environment = shell.launcher(check.target, check.user, around.group, around.environment)
+        super().__init__(check.name, RunProgram(argv, environment, "/", around.group.name, check.timeout_s))

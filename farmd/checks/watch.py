@@ -154,6 +154,7 @@ class CheckWatch:
 
     def recheck(self) -> None:
         """Poll now, or right after the poll that is under way."""
+        self._check.expire()
         self.is_stale = True
         self._is_hurried = True
         if self._pausing is not None and not self._pausing.expired():
@@ -214,7 +215,7 @@ class CheckWatch:
         while True:
             began_s = now_s()
             try:
-                async with asyncio.timeout(self._pace.timeout_s):
+                async with asyncio.timeout(None if self._check.keeps_time else self._pace.timeout_s):
                     seen = await self._check.poll()
                 self.took_ms.append(round(1000 * (now_s() - began_s), 1))
                 self.has_timed_out = False

@@ -16,10 +16,15 @@ from farmd.base.errors import reason
 from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
 from farmd.findings.catalogue.system import CGROUP_NOT_LISTED, CGROUP_NOT_MADE, NO_CGROUP2, PROCESSES_HANG
+from farmd.host.processes import detached_from
 
 _FOLDER = "farmd"
 _END_S = 5.0
 _POLL_S = 0.005
+_MOST_RELEASES = 32
+"""So many runs in one group may have daemons alive. A check that always leaks a process must not fill the server."""
+_MOVES = 10
+"""A daemon may fork while it is moved, so the move is repeated."""
 
 
 @cache
@@ -60,12 +65,12 @@ class ControlGroup:
     """One group. Its name must be unique on the machine, also among containers that see the same cgroups."""
 
     def __init__(self, name: str) -> None:
-        self._name = name
+        self.name = name
 
     @property
     def path(self) -> Path:
         """Its folder. Raises KernelError where there is no cgroup v2."""
-        return mount() / _FOLDER / self._name
+        return mount() / _FOLDER / self.name
 
     def make(self) -> None:
         """Create it unless it is there. Raises KernelError."""
@@ -84,10 +89,32 @@ class ControlGroup:
         """The processes in the group and those below it; none if there is no such group. Raises OSError for a lack."""
         return processes_in(self.path)
 
-    def used_us(self) -> int | None:
-        """Return the processor time that was ever used in the group; None if that cannot be read."""
-        with suppress(OSError, IndexError, ValueError):
-            return int((self.path / "cpu.stat").read_text().split()[1])
+    def adopt(self, pid: int) -> None:
+        """Move a process into the group, unless it has ended. Raises OSError."""
+        with suppress(ProcessLookupError):
+            (self.path / "cgroup.procs").write_text(str(pid))
+
+    def release_daemons(self, leader: int | None = None) -> ControlGroup | None:
+        """Move the group's processes to a new group that farmd never kills, and return that. None if nothing moved.
+
+        `leader` is a program that still runs: it stays, with its children. Raises KernelError, OSError.
+        """
+        home = None
+        for _ in range(_MOVES):
+            pids = list(map(int, (self.path / "cgroup.procs").read_text().split()))
+            daemons = pids if leader is None else detached_from(leader, pids)
+            if not daemons or (home := home or self._new_home()) is None:
+                break
+            for pid in daemons:
+                home.adopt(pid)
+        return home
+
+    def _new_home(self) -> ControlGroup | None:
+        for number in range(_MOST_RELEASES):
+            home = ControlGroup(f"daemons/{self.name}/{number}")
+            if not home.processes():
+                home.make()
+                return home
         return None
 
     def end(self) -> None:

@@ -80,6 +80,18 @@ def is_ending(pid: int) -> bool:
     return False
 
 
+def detached_from(leader: int, pids: Sequence[int]) -> set[int]:
+    """Return those of `pids` that no chain of parents and sessions ties to the session `leader`: the daemons."""
+    stats = {}
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            stats[pid] = _stat(pid)
+    tied = {leader}
+    while more := {pid for pid, stat in stats.items() if tied & {stat.parent, stat.session}} - tied:
+        tied |= more
+    return stats.keys() - tied
+
+
 def up_since_ms() -> int:
     """When process 1 of this server was started: UTC in milliseconds since 1970."""
     ago_s = time.clock_gettime(time.CLOCK_BOOTTIME) - _stat(1).start_ticks / os.sysconf("SC_CLK_TCK")
@@ -87,10 +99,12 @@ def up_since_ms() -> int:
 
 
 class _ProcStat(NamedTuple):
-    """Fields 2, 3, 9 and 22 of /proc/PID/stat, as proc(5) counts them, and the sum of 14 to 17."""
+    """Fields 2, 3, 4, 6, 9 and 22 of /proc/PID/stat, as proc(5) counts them, and the sum of 14 to 17."""
 
     name: str
     state: str
+    parent: int
+    session: int
     flags: int
     start_ticks: int
     used_ticks: int
@@ -102,7 +116,8 @@ def _stat(pid: int) -> _ProcStat:
         name, _, rest = file.read().partition(b"(")[2].rpartition(b")")
     fields = rest.split()
     used_ticks = sum(map(int, fields[11:15]))
-    return _ProcStat(name.decode(errors="replace"), fields[0].decode(), int(fields[6]), int(fields[19]), used_ticks)
+    parent, session, flags, start_ticks = (int(fields[place]) for place in (1, 3, 6, 19))
+    return _ProcStat(name.decode(errors="replace"), fields[0].decode(), parent, session, flags, start_ticks, used_ticks)
 
 
 async def end_of(pid: int) -> None:

@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
-from pathlib import Path
 
-from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 
 _LAUNCH, _COMMAND = "FARMD_LAUNCH", "FARMD_COMMAND"
@@ -21,13 +19,12 @@ def launcher(
     The command and the module's name travel in the environment. Among the arguments of a process that waits for the
     command, they would make `pgrep -f haproxy` succeed forever.
     """
-    become = ""
+    run = f'eval "${_COMMAND}"'
     if user:
         name, _, primary = user.partition(":")
         name = shlex.quote(name)
         primary = shlex.quote(primary) if primary else f'"$(id -g {name})"'
-        become = f"setpriv --reuid={name} --regid={primary} --init-groups "
+        run = f"exec setpriv --reuid={name} --regid={primary} --init-groups /bin/sh -c '{run}'"
     entry = shlex.quote(str(group.path / "cgroup.procs"))
-    script = f"""echo 0 >{entry} && cd / && exec {become}/bin/sh -c 'eval "${_COMMAND}"' </dev/null"""
-    names = {**environment, _LAUNCH: script, _COMMAND: command}
-    return systemd.unconfined(["/bin/sh", "-c", f"printenv {_LAUNCH} | /bin/sh"], "farmd", Path("/"), names), names
+    names = {**environment, _LAUNCH: f"echo 0 >{entry} && {run}", _COMMAND: command}
+    return ["/bin/sh", "-c", f'eval "${_LAUNCH}"'], names

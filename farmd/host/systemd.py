@@ -9,6 +9,7 @@ import re
 import shlex
 import signal
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from glob import glob
 from pathlib import Path
@@ -37,6 +38,8 @@ _NOT_AWAITED = ("simple", "exec", "idle")
 _CALL_S = 30.0
 _TOO_OFTEN = "start-limit-hit"
 _RUNTIME = Path("/run/systemd/system")
+_LOADED = Path("/run/systemd/systemd-units-load")
+_ASK_AGAIN_S = 0.1
 PRIVATE_STATE = Path("/var/lib/private")
 _NAMES_A_CAUSE = re.compile(
     r"emerg|error|fatal|alert|denied|in use|unknown|unrecognized|invalid|no such|cannot|failed", re.IGNORECASE
@@ -181,6 +184,25 @@ async def show(unit: str) -> UnitState:
         user=values.get("User", ""),
         exec_start=values.get("ExecStart", ""),
     )
+
+
+def reload_mark() -> int:
+    """Return a number that changes at the end of each `daemon-reload` and `daemon-reexec`; 0 without systemd."""
+    with suppress(OSError):
+        return _LOADED.stat().st_ctime_ns if present() else 0
+    return 0
+
+
+async def has_reloaded(mark: int, within_s: float) -> bool:
+    """Wait for the end of a reload that is under way, and return whether there was one since `reload_mark`."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(within_s):
+            while mark:
+                with suppress(FarmError):
+                    await _systemctl("show", "--property=Version")  # systemd answers nobody while it reloads.
+                    return reload_mark() != mark
+                await asyncio.sleep(_ASK_AGAIN_S)
+    return False
 
 
 async def starter_at_boot(unit: str) -> str:

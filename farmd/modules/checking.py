@@ -213,6 +213,9 @@ class ModuleChecks:
             check, probe = self._agents.monitor(check)
         else:
             probe = build(check, around)
+        # The kernel's fence knows the checks of a database by their control group.
+        if check.kind is CheckKind.COMMAND and self._config.pair is None:
+            probe = daemon.commands.join(self._config, check, probe, environment["PATH"])
         if check.sets_weight:
             probe = PercentageCheck(probe, partial(self._note_percentage, check.resource))
         pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))

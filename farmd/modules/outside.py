@@ -4,10 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from farmd.checks.sharing import SharedCommands
 from farmd.config.module.values import OtherModule
 
 
@@ -47,3 +48,4 @@ class DaemonCalls:
     """The socket of the local API, for the module's scripts."""
     node: str = ""
     """This node's name."""
+    commands: SharedCommands = field(default_factory=SharedCommands)

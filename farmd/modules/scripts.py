@@ -96,6 +96,7 @@ class ScriptRunner:
     async def run_command(self, name: str, command: str, user: str, timeout_s: float) -> ScriptEnd:
         """`run` for a command line, whose log is called `name`."""
         argv, environment = shell.launcher(command, user, self.group, self.environment)
+        argv = systemd.unconfined(argv, "farmd", Path("/"), environment)
         return await self._run(name, argv, environment, Path("/"), timeout_s)
 
     async def _run(

@@ -92,6 +92,7 @@ class ModuleSupervisor:
         """Differs from that of an earlier module of the same name."""
         self.scripts = ScriptRunner(config, ControlGroup(group), folder, outside.socket)
         self.hook_scripts = ScriptRunner(config, ControlGroup(f"{group}-hooks"), folder, outside.socket)
+        self.rolling_scripts = ScriptRunner(config, ControlGroup(f"{group}-rolling"), folder, outside.socket)
         self.agent_calls = calls = OcfCalls(config, outside.node, self.scripts.environment, f"{group}-checks/ocf")
         self.agents = ApplicationAgents(config, calls, self.scripts, self._file)
         untried = UntriedChecks(config, self._file)

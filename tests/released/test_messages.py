@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.net.codec import from_json, to_json
+from farmd.checks.runner.calls import RunnerCall
 from farmd.cluster.engine.calls import EngineCall, GetReport
 from farmd.cluster.engine.report import EngineReport
 from farmd.daemon.changes.requests import LockBody, NewestAnswer, TakeBody
@@ -37,6 +38,7 @@ FAMILIES = {
     "core": [CoreMessage],
     "sync agent": [SyncAgentCall],
     "sync peers": [SyncPeerCall],
+    "check runner": [RunnerCall],
 }
 
 

@@ -169,7 +169,9 @@ class Line:
 class LineServer:
     """The end of the process that is called."""
 
-    def __init__(self, path: Path, answer: CallHandler) -> None:
+    def __init__(self, path: Path, answer: CallHandler, *, cancels_on_hangup: bool = False) -> None:
+        """`cancels_on_hangup`: the work on a caller's open requests ends when that caller is gone."""
+        self._cancels_on_hangup = cancels_on_hangup
         self._path = path
         self._answer = answer
         self._callers: dict[asyncio.StreamWriter, asyncio.Task[None] | None] = {}
@@ -224,16 +226,19 @@ class LineServer:
         # Not writelines: from Python 3.12 on, an empty iterator makes it fail.
         writer.write(b"".join(map(event_line, self.missed)))
         self.missed.clear()
+        answering = Tasks() if self._cancels_on_hangup else self._answering
         try:
             while line := await reader.readline():
-                await self._reply(writer, json.loads(line))
+                await self._reply(writer, json.loads(line), answering)
         except (ConnectionError, ValueError):
             pass  # The caller died or sent nonsense. It may connect again.
         finally:
+            if self._cancels_on_hangup:
+                answering.cancel()
             del self._callers[writer]
             writer.close()
 
-    async def _reply(self, writer: asyncio.StreamWriter, request: Message) -> None:
+    async def _reply(self, writer: asyncio.StreamWriter, request: Message, answering: Tasks) -> None:
         """Send a plain answer now. An awaitable one is sent by a task, so that the caller can ask more meanwhile."""
         answer: Message | Awaitable[Message] | FarmError
         try:
@@ -241,7 +246,7 @@ class LineServer:
         except FarmError as error:
             answer = error
         if isawaitable(answer):
-            self._answering.start(self._finish(writer, request["n"], answer))
+            answering.start(self._finish(writer, request["n"], answer))
         else:
             writer.write(answer_line(request["n"], answer))
             await writer.drain()

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import shlex
 from collections import deque
+from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason
@@ -66,6 +67,8 @@ class ModuleHooks(Controller):
         return StepResult()
 
     async def _run(self, name: str, command: str, user: str) -> None:
+        with suppress(FarmError, OSError):  # If this hook hangs, all in its group is killed.
+            self._scripts.group.release_daemons()
         try:
             failure = (await self._scripts.run_command(name, command, user, self._config.guard.script_s)).failure
         except (FarmError, OSError, RuntimeError, ValueError) as error:

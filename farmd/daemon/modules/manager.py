@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.checks.sharing import SharedCommands
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy, OtherModule
@@ -48,7 +49,7 @@ from farmd.findings.catalogue.module_commands import (
     NOT_A_MIRROR_MODULE,
 )
 from farmd.findings.catalogue.modules import CHECK_NOT_RUN, NOT_IN_FORCE
-from farmd.findings.finding import Severity
+from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -142,6 +143,7 @@ class ModuleManager(Controller):
         )
         self._folder = folder = config.state_dir / "modules"
         self._wills = config.engine_socket.with_name(WILLS)
+        commands = SharedCommands()
         self._supervisors: dict[str, ModuleSupervisor] = {
             module.name: ModuleSupervisor(
                 module,
@@ -154,6 +156,7 @@ class ModuleManager(Controller):
                     reached=config.reached,
                     socket=config.api_socket,
                     node=config.me.name,
+                    commands=commands,
                 ),
                 partial(self._place, eligibility, weights, filter_, keys),
             )
@@ -223,6 +226,15 @@ class ModuleManager(Controller):
     async def run_checks(self, names: Sequence[str], within_s: float) -> CheckOutcomes:
         """Run the checks of these modules now: see `check_now`."""
         return CheckOutcomes(checks=await check_now(list(map(self._supervisor, names)), within_s))
+
+    def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
+        """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""
+        for name, supervisor in self._supervisors.items():
+            placement = supervisor.placement
+            cause = None if supervisor.is_paused else causes.get(name)
+            if cause != placement.cut_off and isinstance(placement, Controller):
+                placement.cut_off = cause
+                placement.wake()
 
     def movable(self) -> frozenset[str]:
         """Modules that run here, and go to their other node when this one is drained."""
@@ -346,7 +358,10 @@ class ModuleManager(Controller):
             one
             for each in modules
             for one in module_findings(
-                each, is_in_force=each["name"] not in self._early, serves_unwell=each["name"] in unwell
+                each,
+                is_in_force=each["name"] not in self._early,
+                serves_unwell=each["name"] in unwell,
+                weighted=[one.resource for one in self._supervisors[each["name"]].config.checks if one.weight],
             )
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]

@@ -330,7 +330,8 @@ async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
     """Return how the script has failed. It runs outside the application's control group, so it may restart that."""
     arguments = list(map(str, body.arguments or ()))
     try:
-        return (await supervisor.hook_scripts.run(body.script, arguments, supervisor.config.guard.script_s)).failure
+        end = await supervisor.rolling_scripts.run(body.script, arguments, supervisor.config.guard.script_s)
+        return end.failure
     except (FarmError, OSError, RuntimeError, ValueError) as error:
         return f"{body.script} cannot be run: {error}"
 

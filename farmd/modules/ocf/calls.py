@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import last_line
-from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.checks.script import only_if_run_in, run_in
+from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
+from farmd.checks.runner.calls import RunProgram
+from farmd.checks.runner.client import run_outside
 from farmd.config.module.ocf import META_DATA_S, AgentMetaData, agent_environment, agent_path, parse_meta_data
 from farmd.config.module.values import ModuleCheck, ModuleConfig, OcfAgent
 from farmd.host import shell
@@ -89,7 +90,7 @@ class OcfCalls:
         """Read the agent's meta-data, unless they are known. It may be installed later, so a failure is not kept."""
         async with self._learning:
             if agent.agent not in self._meta:
-                with suppress(FarmError, OSError, ValueError):
+                with suppress(CheckNotRun, FarmError, OSError, ValueError):
                     line = self._line(replace(agent, secret_files={}), "meta-data", META_DATA_S, {})
                     self._meta[agent.agent] = parse_meta_data((await self._run(line, "meta-data", META_DATA_S))[1])
 
@@ -122,7 +123,7 @@ class OcfCalls:
         agent = next(agent for agent in self._config.agents if agent.name == check.name)
         meta = self.meta(agent)
         timeout_s = meta.timeout_s(agent, "monitor") + GRACE_S
-        probe = _Monitor(self, agent, ControlGroup(f"{self._group}/{agent.name}.monitor"))
+        probe = _Monitor(self, agent)
         return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), probe
 
     def _line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
@@ -139,19 +140,21 @@ class OcfCalls:
 
     async def _run(self, line: str, name: str, timeout_s: float) -> tuple[int, bytes]:
         group = ControlGroup(f"{self._group}/{name}")
-        async with asyncio.timeout(timeout_s + GRACE_S):
-            return await run_in(group, *shell.launcher(line, "", group, self._environment))
+        argv, environment = shell.launcher(line, "", group, self._environment)
+        call = RunProgram(argv, environment, "/", group.name, timeout_s + GRACE_S, keeps_daemons=False)
+        status, output = await run_outside(call)
+        return status, output.encode()
 
 
 class _Monitor(ModuleProbe):
-    def __init__(self, calls: OcfCalls, agent: OcfAgent, group: ControlGroup) -> None:
+    keeps_time = True
+
+    def __init__(self, calls: OcfCalls, agent: OcfAgent) -> None:
         self._calls = calls
         self._agent = agent
-        self._group = group
 
     async def poll(self) -> str:
-        with only_if_run_in(self._group):
-            end = await self._calls.ask(self._agent, "monitor")
-            if not end.is_good:
-                raise CheckFailed(end.text)
+        end = await self._calls.ask(self._agent, "monitor")
+        if not end.is_good:
+            raise CheckFailed(end.text)
         return end.text

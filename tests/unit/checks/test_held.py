@@ -31,7 +31,7 @@ async def test_a_bad_look_counts_only_after_the_freeze(monkeypatch: pytest.Monke
     async def poll() -> str:
         return next(answers, "") or await asyncio.Future()
 
-    mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait)
+    mirror, probe = Mirror(), SimpleNamespace(poll=poll, changed=asyncio.Event().wait, keeps_time=False)
     check = CheckWatch(probe, PollPace(0.001, 0.001, rise=1, fall=1), Mock(), was_held=mirror.was_held)
     await until(lambda: mirror.questions > 3)
     assert (check.state, check.good) == (ResourceState.UP, True)

@@ -1,19 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Hooks and command checks, with real processes."""
+"""Hooks, with real processes."""
 
 from __future__ import annotations
 
 import asyncio
 import secrets
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
-from farmd.checks.probe import CheckFailed
-from farmd.checks.script import CommandCheck
 from farmd.config.module.values import HookState, ModuleConfig, ModuleHook
 from farmd.daemon.modules.hooks import ModuleHooks
-from farmd.host import systemd
+from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules.scripts import ScriptRunner
 
@@ -51,10 +50,19 @@ def test_hooks_run_in_order_once_for_each_change(tmp_path, group):
     assert said == ["module.script_failed"]
 
 
-async def test_a_command_runs_as_its_user(group):
-    assert await CommandCheck("who", "id -un | tr a-z A-Z", "nobody", {}, group).poll() == "NOBODY"
-
-
-async def test_a_search_for_a_process_does_not_find_the_check_itself(group):
-    with pytest.raises(CheckFailed):
-        await CommandCheck("search", f"pgrep -f {group.path.name}", "", {}, group).poll()
+async def test_a_hook_that_hangs_does_not_take_an_earlier_hooks_daemon_with_it(tmp_path, group):
+    starts = ModuleHook(f"sleep 600 & echo $! >{tmp_path}/daemon", (HookState.BACKUP,))
+    config = ModuleConfig("m", tmp_path, hooks=(starts, ModuleHook("sleep 600", (HookState.MASTER,))))
+    config = replace(config, guard=replace(config.guard, script_s=2))
+    scripts = ScriptRunner(config, group, tmp_path, tmp_path / "socket")
+    hooks = ModuleHooks(SimpleNamespace(config=config, hook_scripts=scripts, identity="m-1"), tmp_path, print)
+    daemons = ControlGroup(f"daemons/{group.name}")
+    try:
+        hooks.enter(HookState.BACKUP, 1)
+        hooks.enter(HookState.MASTER, 1)
+        await hooks.poll()
+        assert group.processes() == []
+        assert processes.find(int((tmp_path / "daemon").read_text()))
+    finally:
+        await daemons.kill()
+        daemons.remove()

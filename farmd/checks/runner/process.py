@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One run of a program: its output, its time limit, and the daemons that it leaves."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import subprocess
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+from farmd.base.errors import FarmError
+from farmd.checks.runner.calls import RunOutcome, RunProgram
+from farmd.host import processes
+from farmd.host.cgroups import ControlGroup
+
+_MOST_BYTES = 64 * 1024
+_OF_OUR_UNIT = ("INVOCATION_ID", "JOURNAL_STREAM", "SYSTEMD_EXEC_PID", "MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE")
+"""With these variables a daemon would take itself for a service of systemd."""
+_REAP_S = 1.0
+_turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+"""By control group: the clean-up after one run must not hit the next."""
+
+
+async def run_program(call: RunProgram) -> RunOutcome:
+    """Run the program to its end. At the time limit, or when cancelled, kill it with its children."""
+    async with _turns.setdefault(call.group, asyncio.Lock()):
+        return await _run(call)
+
+
+async def _run(call: RunProgram) -> RunOutcome:
+    group = ControlGroup(call.group)
+    group.end()  # A runner that was killed has left its last run behind.
+    try:
+        process = _spawn(call)
+    except OSError as error:
+        return RunOutcome(errno=error.errno or errno.EIO)
+    assert process.stdout is not None
+    output = _OutputTail(process.stdout.fileno())
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(call.timeout_s):
+                await processes.end_of(process.pid)
+    finally:
+        status = process.poll()
+        output.stop()
+        if call.keeps_daemons:
+            with suppress(FarmError, OSError):
+                _keep_daemons(process, group, output)
+        process.kill()
+        group.end()
+        process.stdout.close()
+        _reap(process)
+    if status is not None and status < 0:
+        status = 128 - status
+    return RunOutcome(status, output.kept.decode(errors="replace"))
+
+
+def _spawn(call: RunProgram) -> subprocess.Popen[bytes]:
+    inherited = {name: value for name, value in os.environ.items() if name not in _OF_OUR_UNIT}
+    return subprocess.Popen(
+        call.argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        cwd=call.folder,
+        env=inherited | call.environment,
+        start_new_session=True,
+    )
+
+
+def _keep_daemons(process: subprocess.Popen[bytes], group: ControlGroup, output: _OutputTail) -> None:
+    """Save all that a finished program has left. Of an unfinished one, save what has detached itself."""
+    home = group.release_daemons(process.pid if process.returncode is None else None)
+    if home is not None and output.is_open:
+        # A write to a pipe without a reader would kill the daemon. This reader ends with the last writer.
+        nowhere = subprocess.DEVNULL
+        reader = subprocess.Popen(
+            ["/bin/cat"], stdin=process.stdout, stdout=nowhere, stderr=nowhere, cwd="/", start_new_session=True
+        )
+        _reap(reader)
+        home.adopt(reader.pid)
+
+
+def _reap(process: subprocess.Popen[bytes]) -> None:
+    """Nobody waits for it: a killed process lives on for as long as its disk hangs."""
+    if process.poll() is None:
+        asyncio.get_running_loop().call_later(_REAP_S, _reap, process)
+
+
+class _OutputTail:
+    """Reads a pipe until `stop`, and keeps the end."""
+
+    def __init__(self, pipe: int) -> None:
+        self._pipe = pipe
+        self.kept = bytearray()
+        self.is_open = True
+        os.set_blocking(pipe, False)
+        asyncio.get_running_loop().add_reader(pipe, self._read)
+
+    def stop(self) -> None:
+        self._read()
+        self._read()  # Only an empty read tells that no writer is left.
+        asyncio.get_running_loop().remove_reader(self._pipe)
+        os.set_blocking(self._pipe, True)
+
+    def _read(self) -> None:
+        with suppress(BlockingIOError):
+            data = os.read(self._pipe, 16 * _MOST_BYTES)  # The largest pipe that Linux gives by default.
+            self.kept += data
+            del self.kept[:-_MOST_BYTES]
+            if not data:
+                self.is_open = False
+                asyncio.get_running_loop().remove_reader(self._pipe)
