@@ -30,7 +30,8 @@ class FarmBuildHook(BuildHookInterface):  # type: ignore[type-arg]
             raise SystemExit(f"farmd cannot be built: {error}") from None
         if version == "standard":  # An editable install reads the clone's own folder.
             docs = Path(self.root) / "docs"
-            pages = {str(page): f"farmd/docs/{page.relative_to(docs)}" for page in docs.rglob("*.md")}
+            shipped = (*docs.rglob("*.md"), *docs.rglob("*.svg"))
+            pages = {str(page): f"farmd/docs/{page.relative_to(docs)}" for page in shipped}
             build_data["force_include"].update(pages)
         build_data["pure_python"] = False
         build_data["tag"] = f"cp311-abi3-linux_{platform.machine()}"
