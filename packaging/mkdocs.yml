@@ -9,10 +9,12 @@ theme: {name: mkdocs, highlightjs: false}
 markdown_extensions: [tables, pymdownx.superfences, {pymdownx.highlight: {use_pygments: false}}]
 nav:
   - Home: README.md
-  - Start: [start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
+  - Start: [start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
   - Services:
       - how-to/https-website.md
       - how-to/sync-files.md
+      - how-to/deploy.md
+      - how-to/wordpress.md
       - how-to/postgresql.md
       - how-to/mariadb.md
       - how-to/redis.md
