@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """What one node costs at rest as its cluster grows, and a failover in the largest cluster.
 
-    python -m bench.cost.growth [--nodes 3,10,32] [--previous 3] [--seconds 30]
+    python -m bench.cost.growth [--nodes 3,10,32] [--seconds 30]
 
 The cost is the processor time of all of a node's processes but nginx, and the memory (PSS) of engine, farmd and
 farm-web. All nodes share this machine and its libraries' pages. A sender also pays for the switch, and for the way of
-its datagrams up to the receivers' sockets. The sizes in `--previous` run the previous release (`packaging/previous`).
+its datagrams up to the receivers' sockets.
 In the failover a cable is pulled. It lasts until other nodes have answered every sampled bucket of that node, as an
 observer on the switch sees it.
 
@@ -19,7 +19,6 @@ import argparse
 import os
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -37,7 +36,6 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.observer import Observer
 from farmd.lab.plan import LabPlan
 from farmd.lab.probe import Prober
-from tests.lab.builds import previous_release, started_from
 
 _MOST_AT_DEFAULT = 10
 _SETTLE_S = 14.0
@@ -50,7 +48,6 @@ _RATE, _SAMPLED = 500, 5
 class Cost:
     """The mean of the nodes of one kind, in percent of a core and in MiB."""
 
-    release: str
     nodes: int
     timing: str
     kind: str
@@ -83,24 +80,21 @@ def main() -> int:
     """Run the bench; 0 if each failover has ended, and has harmed no other node."""
     parser = argparse.ArgumentParser(description="The cost of a node at rest, by the size of its cluster")
     parser.add_argument("--nodes", type=_sizes, default="3,10,32", help="comma-separated")
-    parser.add_argument("--previous", type=_sizes, default="3", help="sizes for the previous release; may be empty")
+
     parser.add_argument("--seconds", type=float, default=30.0, help="of each measurement")
     arguments = parser.parse_args()
     costs: list[Cost] = []
     failovers: list[Failover] = []
-    for nodes in arguments.previous:
-        with tempfile.TemporaryDirectory() as folder, _cluster(nodes, previous_release(Path(folder))) as farm:
-            costs += at_rest(farm, "previous", arguments.seconds)
     for nodes in arguments.nodes:
         with _cluster(nodes) as farm:
-            costs += at_rest(farm, "this", arguments.seconds)
+            costs += at_rest(farm, arguments.seconds)
             if nodes == max(arguments.nodes):
                 serving = [host.name for host in farm.lab.plan.serving]
                 # The last node first. Then the proposer, if a majority is left without both.
                 failovers += [
                     fail_over(farm, serving, victim) for victim in [serving[-1], serving[0]][: 1 + (nodes > 4)]
                 ]
-    columns = ("release", "nodes", "timing", "kind", "engine %", "farmd %", "others %", "all %")
+    columns = ("nodes", "timing", "kind", "engine %", "farmd %", "others %", "all %")
     memory = ("engine MiB", "farmd MiB", "farm-web MiB", "all MiB")
     print(table(columns + memory, [list(asdict(one).values()) for one in costs]))
     headers = ("nodes", "timing", "victim", "kind", "takeover ms", "doubles", "leases lost")
@@ -115,14 +109,12 @@ def _sizes(text: str) -> list[int]:
 
 
 @contextmanager
-def _cluster(nodes: int, package: Path | None = None) -> Iterator[Farm]:
+def _cluster(nodes: int) -> Iterator[Farm]:
     timing = "slow" if nodes > _MOST_AT_DEFAULT else "default"
-    lab = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing, console=True, balance=package is None))
+    lab = Lab(LabPlan(f"g{os.getpid() % 10**6}", nodes=nodes, timing=timing, console=True))
     began_s = time.monotonic()
     with ExitStack() as stack:
         stack.callback(lab.down)
-        if package is not None:
-            stack.enter_context(started_from(package))
         lab.up()
         farm, names = Farm(lab), [host.name for host in lab.plan.serving]
         _wait_for_owners(farm, names, seconds=60 + 2 * nodes)
@@ -149,7 +141,7 @@ def _wait_for_owners(farm: Farm, names: Sequence[str], *, seconds: float) -> Non
     farm.wait_serving(names, seconds=60)
 
 
-def at_rest(farm: Farm, release: str, seconds: float) -> list[Cost]:
+def at_rest(farm: Farm, seconds: float) -> list[Cost]:
     """Of the voters, and of the other nodes if there are any."""
     hosts = farm.lab.plan.serving
     kinds = _kinds(farm, hosts[0].name)
@@ -169,7 +161,6 @@ def at_rest(farm: Farm, release: str, seconds: float) -> list[Cost]:
     engine, daemon, web = parts = (ProcessRole.ENGINE, ProcessRole.DAEMON, ProcessRole.WEB)
     costs = [
         Cost(
-            release,
             len(hosts),
             farm.lab.plan.timing,
             kind,

@@ -1,23 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """How many established connections planned changes reset.
 
-    python -m bench.failover.connections [--connections 200] [--rounds 3] [--plain-swap | --kept]
+    python -m bench.failover.connections [--connections 200] [--rounds 3]
 
-Drain, rejoin, re-weight, leave and join of a farm of three under long-lived connections that ask every 200 ms; once as
-farmd moves buckets, once with `--plain-swap`: the bitmaps are simply replaced, as filters without `held` and `fresh` do
-it. Without either option both run, and a farm of each kind stands beside the other in the table.
+A farm of three is drained, rejoined, re-weighted, left and joined, under long-lived connections that ask once a second.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import resource
 import statistics
 import sys
 import time
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from bench.report import publish, table
@@ -28,10 +27,8 @@ from farmd.lab.observer import Observer
 from farmd.lab.plan import LabPlan
 from farmd.model.buckets import BUCKETS
 
-_WATCH_S = 2.0
-"""Ten requests on each connection after the change."""
-_PLAIN_SWAP = Path(__file__).with_name("plainswap")
-"""Changes every Python process that starts with it in PYTHONPATH."""
+_PERIOD_S = 1.0
+_WATCH_S = 3.0
 NODES = ("node1", "node2", "node3")
 
 
@@ -48,28 +45,19 @@ def main() -> int:
     parser = argparse.ArgumentParser(description="Established connections reset by planned changes")
     parser.add_argument("--connections", type=int, default=200)
     parser.add_argument("--rounds", type=int, default=3)
-    only = parser.add_mutually_exclusive_group()
-    only.add_argument("--plain-swap", action="store_true", help="only with bitmaps that are simply replaced")
-    only.add_argument("--kept", action="store_true", help="only as farmd does it")
     arguments = parser.parse_args()
-    kinds = [False] * (not arguments.plain_swap) + [True] * (not arguments.kept)
-    runs = {_kind(plain): campaign(arguments.connections, arguments.rounds, plain_swap=plain) for plain in kinds}
-    headers = ("bitmaps", "change", "connections", "lost (median)", "lost (worst)", "astray", "buckets moved")
-    rows = [
-        (kind, change, arguments.connections, *_figures(one))
-        for kind, run in runs.items()
-        for change, one in run.items()
-    ]
-    print(table(headers, rows))
-    print(f"written to {publish('connections', {'connections': arguments.connections, 'runs': runs})}")
-    kept = runs.get(_kind(False), {})
-    return 1 if any(one["lost"] or one["astray"] for change in kept.values() for one in change) else 0
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    found = campaign(arguments.connections, arguments.rounds)
+    headers = ("change", "connections", "lost (median)", "lost (worst)", "astray", "buckets moved")
+    print(table(headers, [(change, arguments.connections, *_figures(one)) for change, one in found.items()]))
+    print(f"written to {publish('connections', {'connections': arguments.connections, 'changes': found})}")
+    return 1 if any(one["lost"] or one["astray"] for change in found.values() for one in change) else 0
 
 
-def campaign(connections: int, rounds: int, *, plain_swap: bool) -> dict[str, list[dict[str, Any]]]:
+def campaign(connections: int, rounds: int) -> dict[str, list[dict[str, Any]]]:
     """Every change `rounds` times; the losses of each."""
-    lab = Lab(LabPlan(f"b{os.getpid() % 10**6}"))
-    os.environ["PYTHONPATH"] = str(_PLAIN_SWAP) if plain_swap else ""
+    lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", balance=False))  # Each change waits for an exact share.
     results: dict[str, list[dict[str, Any]]] = {}
     try:
         lab.up()
@@ -78,10 +66,10 @@ def campaign(connections: int, rounds: int, *, plain_swap: bool) -> dict[str, li
         with Observer(lab.plan) as observer:
             for _ in range(rounds):
                 for name, change in changes(farm).items():
-                    # New connections for each change: those that a plain swap broke have moved to other nodes.
-                    with Connections(lab.plan, connections) as opened:
+                    with closing(Connections(lab.plan, connections, period_s=_PERIOD_S)) as opened:
+                        opened.open(seconds=60)
                         results.setdefault(name, []).append(measure(farm, opened, change))
-                    print(f"{_kind(plain_swap)}, {name}: {results[name][-1]}", file=sys.stderr)
+                    print(f"{name}: {results[name][-1]}", file=sys.stderr)
             doubles = observer.observation().doubles
             if doubles:
                 print(f"{doubles} SYNs were answered twice", file=sys.stderr)
@@ -145,10 +133,6 @@ def _figures(results: list[dict[str, Any]]) -> tuple[float, int, int, int]:
     lost = [one["lost"] for one in results]
     astray = sum(one["astray"] for one in results)
     return statistics.median(lost), max(lost), astray, max(one["buckets_moved"] for one in results)
-
-
-def _kind(plain_swap: bool) -> str:
-    return "plain swap" if plain_swap else "held and fresh"
 
 
 if __name__ == "__main__":

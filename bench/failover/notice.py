@@ -4,7 +4,7 @@
     sudo .venv/bin/python -m bench.failover.notice [--rounds 5]
 
 A client connects every 5 ms and asks for a page, a quarter of them by IPv6. For farmd each fault hits one of three
-nodes; for keepalived the one that has the VIP, which is where it matters. `python -m bench.picture` draws the result.
+nodes; for keepalived the one that has the VIP, which is where it matters.
 
 keepalived looks for the application by a script, at its shortest interval of 1 s. Its `track_process` would see a
 process die at once, but works outside of network namespaces only; until a backup has taken over, clients are refused

@@ -1,14 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """How long clients of a node go without an answer when its link dies.
 
-    python -m bench.failover.takeover [--kills 30] [--timing default,fast] [--load] [--previous]
+    python -m bench.failover.takeover [--kills 30] [--timing default,fast] [--load]
 
 Each kill pulls a node's cable in a farm of three. Takeover is the time from just before the cable is pulled until every
 sampled bucket of that node has been answered by another one, as an observer on the switch's client ports sees it; each
 bucket is probed every 20 ms. Detection is when a survivor says `member.failed`. Each farm loses each node once, then a
 new one is built, because a node that comes and goes is kept out longer every time.
-
-`--previous` compares the default timing with the release that `packaging/previous` has built, farm by farm in turns.
 """
 
 from __future__ import annotations
@@ -21,11 +19,9 @@ import random
 import socket
 import struct
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any
 
 from bench.report import publish, spread, table
@@ -38,15 +34,12 @@ from farmd.lab.observer import Observer
 from farmd.lab.packets import Flow
 from farmd.lab.plan import LabPlan
 from farmd.lab.probe import Prober
-from tests.lab.builds import ROOT, previous_release, started_from
 
 RATE = 1000
 SAMPLED = 20
 """Buckets of the victim that are probed, so each of them every 20 ms."""
 AIMS = {"default": (600, 800), "fast": (350, 450), "fastest": (90, 120)}
 """p50 and p99 in milliseconds that the project set itself."""
-MOST_SLOWER = 1.05
-"""Than the previous release, by the median."""
 _WARM_UP_S = 1.2
 _PATIENCE_S = 10.0
 _IFREQ = struct.Struct("16sH22x")
@@ -81,10 +74,7 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=30, help="for each timing")
     parser.add_argument("--timing", default="default,fast", help="comma-separated")
     parser.add_argument("--load", action="store_true", help="with wrk running at the VIP all the time")
-    parser.add_argument("--previous", action="store_true", help="beside the previous release")
     arguments = parser.parse_args()
-    if arguments.previous:
-        return beside_previous(arguments.kills)
     campaigns = [campaign(timing, arguments.kills, load=arguments.load) for timing in arguments.timing.split(",")]
     rows = [row for one in campaigns for row in _rows(one)]
     headers = ("timing", "figure", "kills", "p50 ms", "p99 ms", "max ms", "aim p50/p99", "doubles", "SYNs")
@@ -94,31 +84,12 @@ def main() -> int:
     return 0 if all(_met(one) for one in campaigns) else 1
 
 
-def beside_previous(kills: int) -> int:
-    """The default timing of this tree and of the previous release; 0 if this tree is not slower."""
-    times: dict[str, list[float]] = {"previous": [], "this": []}
-    with tempfile.TemporaryDirectory() as folder:
-        code = {"previous": previous_release(Path(folder)), "this": ROOT}
-        while (left := kills - len(times["this"])) > 0:
-            for release, package in code.items():
-                with started_from(package):
-                    done = campaign("default", min(left, LabPlan().nodes), load=False, balance=package == ROOT)
-                times[release] += [one.takeover_ms for one in done.kills]
-    found = {release: spread(each) for release, each in times.items()}
-    ratio = round(found["this"]["p50"] / found["previous"]["p50"], 3)
-    rows = [(release, one["min"], one["p50"], one["max"]) for release, one in found.items()]
-    print(table(("release", "min ms", "median ms", "max ms"), rows))
-    print(f"this / previous: {ratio}; at most {MOST_SLOWER}")
-    print(f"written to {publish('takeover-previous', {'kills': kills, 'takeover_ms': found, 'ratio': ratio})}")
-    return 0 if ratio <= MOST_SLOWER else 1
-
-
-def campaign(timing: str, kills: int, *, load: bool, balance: bool = True) -> Campaign:
+def campaign(timing: str, kills: int, *, load: bool) -> Campaign:
     """Kill links until there are `kills` measurements."""
     done: list[Kill] = []
     syns = doubles = lost = 0
     while len(done) < kills:
-        lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", timing=timing, balance=balance))
+        lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", timing=timing))
         try:
             lab.up()
             farm = Farm(lab)

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Comparing and publishing files, beside rsync."""
+"""Publishing files, beside rsync."""

@@ -28,8 +28,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from bench.files.checksum import change_blocks, make_big
-from bench.files.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
+from bench.mirror.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
 from bench.report import publish, table
 from farmd.lab.netns import in_namespace
 from farmd.trees.beneath import sync_file_system
@@ -37,6 +36,7 @@ from tests.mirror.support.logpair import LogPair
 
 PER_FOLDER = 100
 CHANGED = 200
+BLOCK = 65536
 
 
 def connect_over_link() -> tuple[socket.socket, socket.socket]:
@@ -70,6 +70,23 @@ def change_files(root: Path, count: int, chance: random.Random, *, fsync: bool) 
             os.fsync(fd)
         os.close(fd)
     return CHANGED * 2000
+
+
+def make_big(path: Path, size_mb: int) -> None:
+    """Write a file of random bytes."""
+    with path.open("wb") as file:
+        for _ in range(size_mb):
+            file.write(random.randbytes(1 << 20))
+
+
+def change_blocks(path: Path, chance: random.Random) -> int:
+    """Change one block in a hundred, and return how many bytes that were."""
+    blocks = path.stat().st_size // BLOCK
+    with path.open("r+b") as file:
+        for block in chance.sample(range(blocks), blocks // 100):
+            file.seek(block * BLOCK)
+            file.write(chance.randbytes(BLOCK))
+    return blocks // 100 * BLOCK
 
 
 def pull(theirs: Path) -> float:

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.files.checksum import warm
 from tests.mirror.support.certificates import make_credentials
 from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 
@@ -63,7 +62,8 @@ class Database:
 
     def run(self, seconds: int, clients: tuple[int, ...], into: dict[str, list[float]]) -> None:
         """TPC-B with fsync on, from a warm page cache: a mount has its own, and some hosts reclaim idle pages."""
-        warm(*filter(Path.is_file, (self._data / "base").rglob("*")))
+        for file in filter(Path.is_file, (self._data / "base").rglob("*")):
+            file.read_bytes()
         with self._running():
             for count in clients:
                 said = self._call("pgbench", "-c", str(count), "-j", "1", "-T", str(seconds), "-n")

@@ -1,15 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing through a mirror, beside the plain directory in the same run: writes, creates, pgbench, slow links.
+"""Writing through a mirror, beside the plain directory in the same run: writes, creates, pgbench.
 
-`python -m bench.mirror.write` takes nine minutes, `--quick` three. Both nodes, both disks and the load share
+`python -m bench.mirror.write` takes three minutes, `--quick` one. Both nodes, both disks and the load share
 this machine, and every case runs in turns with all others, so that what disturbs the machine disturbs them all alike.
-Writes and creates go to tmpfs, and to ext4 on loop devices on tmpfs; pgbench and the slow links to the latter: journal
-commits are real, seeks are not. tmpfs takes 4 KiB pages one by one, which makes its bare writes three times dearer than
-those of ext4, at both ends. "CPU" is of the writer and both engines, and little disturbed by others.
-
-pgbench runs twice: with the memory that PostgreSQL takes by default, where what a commit costs is what counts; and with
-less than the tables need, where backends write out and read in pages all the time. The case "standby" is PostgreSQL's
-own synchronous replication over TCP, between plain directories on the same two disks.
+The disks are ext4 on loop devices on tmpfs: journal commits are real, seeks are not. "CPU" is of the writer and both
+engines. The case "standby" is PostgreSQL's own synchronous replication over TCP, on the same two disks.
 """
 
 from __future__ import annotations
@@ -26,16 +21,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from bench.mirror.pgbench import Database, Load
-from bench.mirror.places import MIB, Place, disk, loopback, place
+from bench.mirror.places import MIB, Place, disk, place
 from bench.report import publish, table
-from tests.mirror.support.certificates import make_credentials
 
-CASES = ["bare", "mounted alone", "strict", "barrier", "async", "strict, TLS"]
-DATABASE_CASES = ["bare", "mounted alone", "strict", "strict, TLS", "standby", "standby, TLS"]
-ROUND_TRIPS_MS = [0.5, 1.0, 2.0]
+CASES = ["bare", "strict, TLS"]
+"""A module's mirror is always strict and encrypted."""
+DATABASE_CASES = [*CASES, "standby", "standby, TLS"]
 CLIENTS = (1, 8)
 DEFAULTS = Load(10, "128MB")
-SMALL = Load(5, "32MB")
 
 Series = dict[str, dict[str, list[float]]]
 Medians = dict[str, dict[str, float]]
@@ -113,40 +106,24 @@ def creates(at: Place, into: dict[str, list[float]]) -> None:
     at.await_acks()
 
 
-@contextmanager
-def both_disks(base: Path, kind: str) -> Iterator[tuple[Path, Path]]:
-    """A directory for each node, on tmpfs or ext4."""
-    if kind == "ext4":
-        with disk(base, "one", "2G") as one, disk(base, "two", "2G") as two:
-            yield one, two
-        return
-    for name in ("one", "two"):
-        (base / name).mkdir()
-    yield base / "one", base / "two"
-
-
-def file_system(kind: str, cases: list[str], rounds: int) -> Medians:
-    """Writes and creates on tmpfs or ext4, beside bare loopback."""
+def file_system(cases: list[str], rounds: int) -> Medians:
+    """Writes and creates in each case, in turns."""
     found: Series = defaultdict(lambda: defaultdict(list))
     with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="mirrorfs-") as scratch, ExitStack() as stack:
         base = Path(scratch)
-        disks = stack.enter_context(both_disks(base, kind))
-        keys = make_credentials(base / "keys")
+        disks = (stack.enter_context(disk(base, "one", "2G")), stack.enter_context(disk(base, "two", "2G")))
         places = {case: stack.enter_context(place(case, disks)) for case in cases}
-        kinds = {"loopback TCP": None, "loopback TLS": keys}
-        bare = {name: stack.enter_context(loopback(of)) for name, of in kinds.items()}
         for _ in range(rounds):
             for case, at in places.items():
                 writes(at, found[case])
                 creates(at, found[case])
-            for name, copy in bare.items():
-                found[name]["1 MiB GB/s"].append(copy(40))
+
     return medians(found)
 
 
 @contextmanager
-def databases(load: Load, wanted: dict[str, tuple[str, float]]) -> Iterator[dict[str, tuple[Place, Database]]]:
-    """For each name (case, added round trip in ms): a place and a cluster in it, all there at the same time."""
+def databases(load: Load, cases: list[str]) -> Iterator[dict[str, tuple[Place, Database]]]:
+    """For each case: a place and a cluster in it, all there at the same time."""
     with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="mirrorfs-") as scratch, ExitStack() as stack:
         base = Path(scratch)
         base.chmod(0o755)
@@ -155,34 +132,22 @@ def databases(load: Load, wanted: dict[str, tuple[str, float]]) -> Iterator[dict
         Database(seed, base / "sockets", load).make()
         disks = (stack.enter_context(disk(base, "one", "6G")), stack.enter_context(disk(base, "two", "6G")))
         made = {}
-        for number, (name, (case, round_trip_ms)) in enumerate(wanted.items()):
-            at = stack.enter_context(place(case, disks, round_trip_ms, seed))
+        for number, case in enumerate(cases):
+            at = stack.enter_context(place(case, disks, seed))
             database = Database(at.folder, base / f"sockets-{number}", load)
             if case.startswith("standby"):
                 database.add_standby(disks[1] / f"pg-{number}", tls=case.endswith("TLS"))
-            made[name] = (at, database)
+            made[case] = (at, database)
         yield made
 
 
 def transactions(load: Load, cases: list[str], rounds: int, seconds: int) -> Medians:
     """pgbench in each case, in turns."""
     found: Series = defaultdict(lambda: defaultdict(list))
-    with databases(load, {case: (case, 0.0) for case in cases}) as made:
+    with databases(load, cases) as made:
         for _ in range(rounds):
             for case, (_, database) in made.items():
                 database.run(seconds, CLIENTS, found[case])
-    return medians(found)
-
-
-def slow_links(rounds: int, seconds: int) -> Medians:
-    """strict and barrier with round trips added, writes and pgbench."""
-    found: Series = defaultdict(lambda: defaultdict(list))
-    wanted = {f"{case}, +{ms} ms": (case, ms) for ms in ROUND_TRIPS_MS for case in ("strict", "barrier")}
-    with databases(DEFAULTS, {"bare": ("bare", 0.0)} | wanted) as made:
-        for _ in range(rounds):
-            for name, (at, database) in made.items():
-                writes(at, found[name])
-                database.run(seconds, CLIENTS, found[name])
     return medians(found)
 
 
@@ -211,48 +176,28 @@ def show(title: str, figures: Medians) -> None:
     print(f"\n{title}\n{table(['case', *columns], rows)}", flush=True)
 
 
-def say_shares(found: Medians) -> None:
-    """What of the bare network's throughput a strict write of 1 MiB has."""
-    rate = {case: of["1 MiB GB/s"] for case, of in found.items()}
-    plain, tls = rate["strict"] / rate["loopback TCP"], rate["strict, TLS"] / rate["loopback TLS"]
-    print(f"strict 1 MiB: {rate['strict']:.2f} GB/s, {plain:.2f} of bare loopback TCP;", end=" ")
-    print(f"with TLS {rate['strict, TLS']:.2f} GB/s, {tls:.2f} of loopback TLS")
-
-
 def measure_writes(quick: bool) -> dict[str, Medians]:
-    """Writes and creates on both file systems."""
-    figures = {}
-    for kind in ("tmpfs", "ext4"):
-        found = figures[kind] = file_system(kind, CASES, 3 if quick else 9)
-        show(f"writes and creates on {kind} (medians)", found)
-        say_shares(found)
-    return figures
-
-
-def measure_pgbench(quick: bool) -> dict[str, Medians]:
-    """The mirror beside PostgreSQL's own standby, and with little memory."""
-    figures = {}
-    for name, load, cases in (("default", DEFAULTS, DATABASE_CASES), ("little memory", SMALL, ["bare", "strict"])):
-        figures[name] = transactions(load, cases, 1 if quick else 5, 2)
-        show(f"TPC-B of scale {load.scale}, {load.shared_buffers} of buffers, ext4 (medians)", figures[name])
-    return figures
-
-
-def measure_links(quick: bool) -> dict[str, Medians]:
-    """Writes and pgbench over links that are slow to answer."""
-    found = slow_links(1 if quick else 2, 2 if quick else 3)
-    show("round trips added (medians; ext4)", found)
+    """Writes and creates."""
+    found = file_system(CASES, 3 if quick else 9)
+    show("writes and creates (medians)", found)
     return {"ext4": found}
 
 
-PARTS = {"writes": measure_writes, "pgbench": measure_pgbench, "links": measure_links}
+def measure_pgbench(quick: bool) -> dict[str, Medians]:
+    """The mirror beside PostgreSQL's own standby."""
+    found = transactions(DEFAULTS, DATABASE_CASES, 1 if quick else 5, 2)
+    show(f"TPC-B of scale {DEFAULTS.scale}, {DEFAULTS.shared_buffers} of buffers (medians)", found)
+    return {"default": found}
+
+
+PARTS = {"writes": measure_writes, "pgbench": measure_pgbench}
 
 
 def main() -> None:
     """Measure, print tables, keep JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few rounds: a try, not a figure")
-    parser.add_argument("--only", choices=PARTS, help="one of the three parts")
+    parser.add_argument("--only", choices=PARTS, help="one of the two parts")
     arguments = parser.parse_args()
     for part in [arguments.only] if arguments.only else PARTS:
         print(publish(f"mirror-{part}", {"quick": arguments.quick, "medians": PARTS[part](arguments.quick)}))

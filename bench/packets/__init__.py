@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the filter costs for each packet, and how evenly it spreads clients."""
+"""What the filter costs for each packet, and for an upload."""

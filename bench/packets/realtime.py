@@ -13,10 +13,3 @@ def take_cpu() -> str:
     except PermissionError:
         return "SCHED_OTHER"
     return "SCHED_FIFO"
-
-
-def stay_on_one_cpu() -> int:
-    """Keep this process, and the threads it will start, on the last CPU that it may use; which that is."""
-    cpu = max(os.sched_getaffinity(0))
-    os.sched_setaffinity(0, {cpu})
-    return cpu

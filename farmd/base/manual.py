@@ -26,8 +26,9 @@ def topics(root: Path) -> dict[str, Path]:
 
 
 def title_of(page: Path) -> str:
-    """The heading in a page's first line."""
-    return page.read_text(encoding="utf-8").partition("\n")[0].lstrip("# ")
+    """A page's first heading. A generated page has a comment above it."""
+    lines = page.read_text(encoding="utf-8").splitlines()
+    return next((line.removeprefix("# ") for line in lines if line.startswith("# ")), page.stem)
 
 
 def linked_topic(page: Path, link: str, pages: dict[str, Path]) -> str | None:

@@ -1,10 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The checksum engine by itself, for tests that kill it and for the figures beside rsync.
+"""The checksum engine by itself, for tests that kill it.
 
-    python -m tests.checksum.command sync|verify SOURCE TARGET [--memo PATH] [--quick] [--resume] ...
-    python -m tests.checksum.command serve SOURCE --listen ADDRESS:PORT
-
-SOURCE of the first form may be tcp://ADDRESS:PORT, where the second one waits. Nothing is encrypted.
+python -m tests.checksum.command sync|verify SOURCE TARGET [--memo PATH] [--quick] [--resume] ...
 """
 
 from __future__ import annotations
@@ -51,10 +48,6 @@ def _words() -> argparse.Namespace:
         one.add_argument("target", type=Path)
         one.add_argument("--quick", action="store_true", help="believe the memo of the last sync")
         one.add_argument("--resume", action="store_true", help="skip what an interrupted sync has verified")
-    serve = verbs.add_parser("serve")
-    serve.add_argument("source", type=Path)
-    serve.add_argument("--listen", required=True)
-    for one in verbs.choices.values():
         one.add_argument("--memo", help="path prefix of the memos; .source and .target are added")
         one.add_argument("--threads", type=int, default=os.cpu_count() or 2)
         one.add_argument("--rate", type=int, default=0, help="bytes a second that the source sends at most")
@@ -66,24 +59,15 @@ def _options(words: argparse.Namespace, root: Path, end: str) -> Options:
         root=root,
         memo=Path(f"{words.memo}.{end}") if words.memo else None,
         mode=PassMode.VERIFY if words.verb == "verify" else PassMode.COPY,
-        reads=Reads.QUICK if getattr(words, "quick", False) else Reads.CONTENTS,
+        reads=Reads.QUICK if words.quick else Reads.CONTENTS,
         threads=words.threads,
-        resume=getattr(words, "resume", False),
+        resume=words.resume,
         rate_bytes_s=words.rate,
     )
 
 
-def _address(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    return host, int(port)
-
-
 def _connect(words: argparse.Namespace, stack: ExitStack) -> socket.socket:
-    """To a `serve`, or to a child process for a directory of this machine."""
-    if words.source.startswith("tcp://"):
-        connection = stack.enter_context(socket.create_connection(_address(words.source.removeprefix("tcp://"))))
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return connection
+    """To a child process that is the source."""
     ours, theirs = socket.socketpair()
     child = os.fork()
     if child == 0:
@@ -98,23 +82,10 @@ def _connect(words: argparse.Namespace, stack: ExitStack) -> socket.socket:
     return stack.enter_context(ours)
 
 
-def _serve(words: argparse.Namespace) -> int:
-    with socket.create_server(_address(words.listen)) as server:
-        sys.stderr.write(f"waiting for one target on {words.listen}\n")
-        sys.stderr.flush()
-        connection, _ = server.accept()
-    with connection:
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        ChecksumRun(_options(words, words.source, "source")).source(connection.fileno(), connection.fileno())
-    return 0
-
-
 def main() -> int:
     """0: equal. 1: different, or not everything could be compared. 2: it failed, and standard error says why."""
     words = _words()
     try:
-        if words.verb == "serve":
-            return _serve(words)
         with ExitStack() as stack:
             fd = _connect(words, stack).fileno()
             options, began = _options(words, words.target, "target"), time.monotonic()

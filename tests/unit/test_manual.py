@@ -14,6 +14,7 @@ import pytest
 import typer.main
 
 from bench import figures
+from farmd.base.manual import title_of
 from farmd.cli.command_line import build
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
@@ -43,7 +44,12 @@ def test_the_reference_is_current_and_the_man_pages_and_the_site_build(tmp_path:
 
 
 def test_the_figures_are_those_of_the_results() -> None:
-    assert figures.PAGE.read_text() == figures.page(), "Run `make docs`."
+    for path, text in figures.pages(figures.read_results()).items():
+        assert path.read_text() == text, "Run `make docs`."
+
+
+def test_a_generated_page_has_its_heading_as_title() -> None:
+    assert title_of(figures.PAGE) == "Figures"
 
 
 def command_lines(page: Path) -> Iterator[list[str]]:

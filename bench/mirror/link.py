@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A shaped link between two network namespaces with rsync's daemon at one end, for the benches beside rsync."""
+"""A shaped link between two network namespaces with rsync's daemon at one end, for `failback`."""
 
 from __future__ import annotations
 

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The benches that `make figures` runs, with options that fit them into about half an hour on two cores."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, slots=True)
+class SuiteEntry:
+    """One bench. `python -m COMMAND` writes `results/NAME.json`."""
+
+    name: str
+    usual_s: int
+    command: str
+    tools: Mapping[str, str] = field(default_factory=dict)
+    """Programs that it needs and `make setup` does not install, with their packages."""
+
+
+_KEEPALIVED = {"keepalived": "keepalived"}
+SUITE = (
+    SuiteEntry("takeover", 120, "bench.failover.takeover --kills 12 --timing default"),
+    SuiteEntry("notice", 210, "bench.failover.notice --rounds 2", _KEEPALIVED),
+    SuiteEntry("fastest", 170, "bench.failover.fastest --adverts-ms 10 20", _KEEPALIVED),
+    SuiteEntry("connections", 60, "bench.failover.connections --connections 1700 --rounds 1"),
+    SuiteEntry("balancers", 420, "bench.balancers"),
+    SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
+    SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
+    SuiteEntry("filter", 30, "bench.packets.filter --rounds 20"),
+    SuiteEntry("upload", 60, "bench.packets.upload --rounds 11"),
+    SuiteEntry("database-failover", 330, "bench.failover.database"),
+    SuiteEntry("mirror-pgbench", 130, "bench.mirror.write --only pgbench"),
+    SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
+    SuiteEntry("mirror-small", 25, "bench.mirror.small --turns 10 --files 300"),
+    SuiteEntry("mirror-image", 40, "bench.mirror.image --rounds 3 --files 5000"),
+    # These two come last: the disk stays busy after them.
+    SuiteEntry("mirror-failback", 70, "bench.mirror.failback --files 50000 --big-mb 256 --rounds 3"),
+    SuiteEntry("sync", 170, "bench.files.sync --files 50000 --big-mb 256", {"sshd": "openssh-server"}),
+)
