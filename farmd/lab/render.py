@@ -178,8 +178,10 @@ def switch_batch(plan: LabPlan) -> str:
     lines = ["link set lo up"]
     multicast = plan.delivery is Delivery.MULTICAST
     snooping = "mcast_snooping 1 mcast_querier 1" if multicast else "mcast_snooping 0"
-    for bridge in plan.bridges:
-        lines.append(f"link add {bridge} type bridge stp_state 0 forward_delay 0 {snooping}")
+    for number, bridge in enumerate(plan.bridges):
+        # The switch is also a router. Without an address of its own it would borrow a port's, and change it with them.
+        mac = f"02:fb:00:00:00:{number:02x}"
+        lines.append(f"link add {bridge} address {mac} type bridge stp_state 0 forward_delay 0 {snooping}")
         lines.append(f"link set {bridge} up")
     if not plan.is_routed:
         lines.append(f"addr add {GATEWAY}/24 dev {plan.bridges[0]}")

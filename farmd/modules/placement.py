@@ -3,11 +3,15 @@
 
 from __future__ import annotations
 
+from farmd.findings.finding import Finding
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
 class Placement:
     """A module that needs no other node. `AllNodes`, `SingleInstance` and `PrimaryStandby` override what differs."""
+
+    cut_off: Finding | None = None
+    """Why clients cannot reach this node, while they can reach another that is able to run the module."""
 
     @property
     def wait_reason(self) -> WaitReason:

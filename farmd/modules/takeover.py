@@ -135,6 +135,8 @@ class PairSeen:
     peer_drained: bool = False
     peer_wanted: bool = True
     """The other node would run it: farmd is there, and nobody stopped the module. True if that is not known."""
+    is_cut_off: bool = False
+    """Clients cannot reach this node, and can reach the other."""
 
 
 class MirrorVerb(StrEnum):
@@ -319,7 +321,7 @@ class TakeoverMachine:
     def _as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         self._nobody_since_s = None
         self._note_sync(now_s, seen)
-        if not (seen.drained or seen.replica.is_full or not seen.wanted) or not seen.peer_in_view:
+        if not (seen.drained or seen.is_cut_off or seen.replica.is_full or not seen.wanted) or not seen.peer_in_view:
             self._went = False
         if seen.wanted and seen.replica.peer_cannot_serve:
             self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
@@ -351,6 +353,8 @@ class TakeoverMachine:
             return ""
         if seen.drained:
             return "its server is drained"
+        if seen.is_cut_off:
+            return "clients cannot reach its server"
         return "its server's disk has no room left" if seen.replica.is_full else ""
 
     def _note_sync(self, now_s: float, seen: PairSeen) -> None:

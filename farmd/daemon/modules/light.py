@@ -177,7 +177,7 @@ class SingleInstance(Controller, Placement):
         will = self._supervisor.last_will()
         self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
-        self._owner.is_last_resort = self._yields_to_fitter() and not machine.waits_for
+        self._owner.is_last_resort = (self._yields_to_fitter() or self._is_cut_off()) and not machine.waits_for
         condition = self._condition()
         able = condition.state is not ConditionState.UNMET
         if not able and seen.me in seen.drained - seen.able:  # Maintenance is no failure, and earns no hold-down.
@@ -201,6 +201,8 @@ class SingleInstance(Controller, Placement):
     def _condition(self) -> Condition:
         """Return whether this node could run the module, wherever it runs now."""
         machine = self._supervisor.machine
+        if self.cut_off and self._is_cut_off():
+            return unmet(self.cut_off)
         if self._preference.is_aside or self._owner.is_last_resort:
             return self._waits("another node is preferred", is_planned=True)
         if not machine.wanted:
@@ -209,6 +211,10 @@ class SingleInstance(Controller, Placement):
         if machine.waits_for or steps_back:
             return self._waits(machine.waits_for or machine.rests_for)
         return unknown("a check has not answered yet") if machine.unsure else MET
+
+    def _is_cut_off(self) -> bool:
+        """Return whether this node makes way for one that clients reach. The last able node serves whom it can."""
+        return bool(self.cut_off and self._seen.able - {self._seen.me})
 
     def _waits(self, cause: str, *, is_planned: bool = False) -> Condition:
         return unmet(MODULE_WAITS(module=self._supervisor.config.name, cause=cause), is_planned=is_planned)

@@ -459,7 +459,8 @@ class PrimaryStandby(Controller, Placement):
         if replica.peer_serves or replica.role is ReplicaRole.PRIMARY:
             self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not replica.runs_there
-        self._seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
+        seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
+        self._seen = replace(seen, is_cut_off=self.cut_off is not None)
         return self._seen
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
@@ -478,6 +479,8 @@ class PrimaryStandby(Controller, Placement):
         name = self._supervisor.config.name
         if self.update.manager_pid and not self.is_primary:
             return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
+        if self.cut_off and not self.is_primary:  # A primary keeps what clients it has, until it has handed over.
+            return unmet(self.cut_off)
         return MET if self._supervisor.machine.wanted else unmet(STANDBY_STOPPED(module=name), is_planned=True)
 
     def _replica_of(self, status: AgentStatus) -> ReplicaSeen:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from farmd.config.module.values import ModuleMode
 from farmd.daemon.runtime.events import KEEP, EventLog
@@ -23,7 +23,9 @@ from farmd.findings.catalogue.modules import (
     MODULE_WAITS,
     MODULE_WAITS_TO_RETRY,
     MODULE_WAITS_WITH_REMEDY,
+    OWNER_CHECK_FAILS,
     PRIMARY_NOT_SERVING,
+    STANDBY_CHECK_FAILS,
     STANDBY_STOPPED,
     STANDBY_TEST_FAILED,
 )
@@ -78,19 +80,24 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
     )
 
 
-def module_findings(module: ModuleData, *, is_in_force: bool = True, serves_unwell: bool = False) -> Iterator[Finding]:
-    """`is_in_force`: the farm uses the module's VIPs and rules as this node's files have them."""
+def module_findings(
+    module: ModuleData, *, is_in_force: bool = True, serves_unwell: bool = False, weighted: Collection[str] = ()
+) -> Iterator[Finding]:
+    """`is_in_force`: the farm uses the module's VIPs and rules as this node's files have them.
+
+    `weighted`: the checks that only shift the node's priority.
+    """
     name = module["name"]
     if module.get("paused"):
         yield CHECKS_PAUSED(module=name)
-    if found := _gravest(module, is_in_force=is_in_force):
+    if found := _gravest(module, weighted, is_in_force=is_in_force):
         yield MODULE_SERVES_UNWELL(**found.values) if serves_unwell and found.kind is MODULE_NOT_SERVING else found
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])
 
 
-def _gravest(module: ModuleData, *, is_in_force: bool) -> Finding | None:
+def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool) -> Finding | None:
     name, remedy = module["name"], module.get("way_out", "")
     if module["trouble"]:
         return (MODULE_FAILED_WITH_REMEDY if remedy else MODULE_FAILED)(
@@ -107,8 +114,10 @@ def _gravest(module: ModuleData, *, is_in_force: bool) -> Finding | None:
         return _not_serving(module)
     if "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
         return STANDBY_TEST_FAILED(module=name, result=module["trial"]["text"])
-    failing = [check["text"] for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
-    return CHECK_FAILS(module=name, cause=failing[0]) if module["serving"] and failing else None
+    failing = [check for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
+    if module["wanted"] and (cause := next((one["text"] for one in failing if one["resource"] in weighted), "")):
+        return (OWNER_CHECK_FAILS if module["serving"] else STANDBY_CHECK_FAILS)(module=name, cause=cause)
+    return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
 
 
 def _not_serving(module: ModuleData) -> Finding:

@@ -17,15 +17,16 @@ import json
 import secrets
 import socket
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any
 
 from farmd.base.net.packet_socket import queued
 from farmd.base.tasks import Tasks
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.policy.probe_verdict import NETWORKS, is_port
 from farmd.host.frames import client_probe
 from farmd.host.frames.client_probe import ClientProbe, Outcome
 from farmd.host.frames.neighbour import ETH_P_FARM
@@ -37,7 +38,9 @@ from farmd.model.rules import Address, ClientConnection, Rule
 MOST_PROBES = 48
 """In one request, which must fit into a frame."""
 _MOST_FAILED = 8
-_MOST_ADDRESSES = 4
+_MOST_ADDRESSES = {4: 4, 6: 4}
+_MOST_NEAR = {4: 24, 6: 5}
+"""Sources, and hosts, in one frame, by IP version."""
 _TAG, _SEAL, _BODY = slice(14, 18), slice(18, 34), slice(34, None)
 _NEWS, _NO_NEWS = b"{", b" "
 """How a frame's body begins."""
@@ -59,6 +62,11 @@ class ProbePeer:
     suspect: frozenset[int]
     failed: Mapping[int, Outcome]
     heard_s: float
+    knows_ports: bool = False
+    """It can probe any port of a rule. Release f4aa1ade cannot."""
+    sources: tuple[Address, ...] = ()
+    hosts: tuple[Address, ...] = ()
+    """Its own addresses in all networks with a VIP, and other hosts there. A dead network carries no word itself."""
 
 
 class ProbePeers:
@@ -78,6 +86,8 @@ class ProbePeers:
         self._quiet_wires: dict[InterfaceFacts, socket.socket] = {}
         self._announced: dict[str, Mapping[str, object]] = {}
         self._peers: dict[tuple[NodeId, str], ProbePeer] = {}
+        self._latest: dict[NodeId, tuple[tuple[int, int], ProbePeer]] = {}
+        """With the run and the number of its frame."""
         self._waiting: dict[int, asyncio.Future[list[Outcome]]] = {}
         self._tasks = Tasks()
 
@@ -86,6 +96,16 @@ class ProbePeers:
         """The nodes that have spoken lately."""
         since_s = time.monotonic() - _FRESH_S * self._config.timing.slack
         return [peer for peer in self._peers.values() if peer.heard_s > since_s]
+
+    @property
+    def latest(self) -> list[ProbePeer]:
+        """The last word of each node in `heard`, on whichever interface."""
+        return [self._latest[node][1] for node in sorted({peer.node for peer in self.heard})]
+
+    @property
+    def has_second_way(self) -> bool:
+        """Whether this node would still hear the others if one interface were dead."""
+        return len(self._wires) > 1
 
     def listen(self, links: Sequence[InterfaceFacts]) -> None:
         """Talk on `links` from now on. Raises KernelError."""
@@ -109,21 +129,31 @@ class ProbePeers:
         self._tasks.cancel()
         self.listen(())
 
+    def name_hosts(self, sources: Sequence[Address], hosts: Sequence[Address]) -> None:
+        """Tell all nodes whom they can ask in each network: see `ProbePeer.sources`."""
+        near = [_some(addresses, _MOST_NEAR) for addresses in (sources, hosts)]
+        for link in self._wires if self.has_second_way else ():
+            self._send(link, _EVERYBODY, {"near": near}, is_news=False)
+
     def announce(
         self,
         addresses: Mapping[str, Sequence[Address]],
-        passed: Iterable[int],
-        suspect: Iterable[int],
+        passed: Collection[int],
+        suspect: Collection[int],
         failed: Mapping[int, Outcome],
     ) -> None:
         """Tell all nodes how this one fares, and from which `addresses` it can probe on each interface."""
-        said = {"passed": _bits(passed), "suspect": _bits(suspect), "failed": sorted(failed.items())[:_MOST_FAILED]}
+        said = {
+            "passed": _bits(passed),
+            "suspect": _bits(suspect),
+            "ports": [sorted(filter(is_port, subjects)) for subjects in (passed, suspect)],
+            "failed": sorted(failed.items())[:_MOST_FAILED],
+        }
         for link in self._wires:
             self._read(link)
-            own = addresses.get(link.name, ())
-            some = [one for version in (4, 6) for one in [a for a in own if a.version == version][:_MOST_ADDRESSES]]
             before = self._announced.get(link.name)
-            now = self._announced[link.name] = said | {"addresses": list(map(str, some))}
+            now = said | {"addresses": _some(addresses.get(link.name, ()), _MOST_ADDRESSES)}
+            self._announced[link.name] = now
             self._send(link, _EVERYBODY, now, is_news=now != before)
 
     async def ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> list[Outcome] | None:
@@ -131,9 +161,10 @@ class ProbePeers:
         request = secrets.randbits(48)
         self._waiting[request] = answer = asyncio.get_running_loop().create_future()
         probes = [(rule.index, port) for rule, port in ports.items()]
+        said = {"request": request, "source": str(source), "probes": probes, "at": [rule.port for rule in ports]}
         try:
             for link in (link for link in self._wires if link.name == peer.interface):
-                self._send(link, peer.mac, {"request": request, "source": str(source), "probes": probes})
+                self._send(link, peer.mac, said)
             await asyncio.wait([answer], timeout=2 * _ANSWER_S * self._config.timing.slack)
         finally:
             del self._waiting[request]
@@ -150,7 +181,6 @@ class ProbePeers:
 
     def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, said: dict[str, Any]) -> None:
         node, run = NodeId(said["node"]), (link.name, said["run"])
-        is_new = run not in self._newest
         if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or said["n"] <= self._newest.get(run, 0):
             return
         self._newest[run] = said["n"]
@@ -158,23 +188,54 @@ class ProbePeers:
             self._tasks.start(self._probe(link, mac, said))
         elif (answer := self._waiting.get(said.get("request", 0))) is not None and not answer.done():
             answer.set_result(list(map(Outcome, said["outcomes"])))
+        elif "near" in said:
+            if peer := self._peers.get((node, link.name)):
+                sources, hosts = (tuple(map(ip_address, addresses)) for addresses in said["near"])
+                self._peers[node, link.name] = replace(peer, sources=sources, hosts=hosts)
         elif "passed" in said:
-            before = self._peers.get((node, link.name))
-            failed = {subject: Outcome(outcome) for subject, outcome in said["failed"]}
-            subjects = _subjects(said["passed"]), _subjects(said["suspect"])
-            addresses = tuple(map(ip_address, said["addresses"]))
-            peer = ProbePeer(node, link.name, mac, addresses, *subjects, failed, time.monotonic())
-            self._peers[node, link.name] = peer
-            if is_new:
-                self._announced.clear()  # To that peer all is news.
-            if (news := peer.suspect - (before.suspect if before else frozenset())) or is_new:
-                self._on_news(news)
+            self._hear_results(link, mac, said)
+
+    def _hear_results(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+        node = NodeId(said["node"])
+        passed_ports, suspect_ports = said.get("ports", ((), ()))
+        known = self._peers.get((node, link.name))
+        peer = ProbePeer(
+            node,
+            link.name,
+            mac,
+            addresses=tuple(map(ip_address, said["addresses"])),
+            passed=_subjects(said["passed"]).union(passed_ports),
+            suspect=_subjects(said["suspect"]).union(suspect_ports),
+            failed={subject: Outcome(outcome) for subject, outcome in said["failed"]},
+            heard_s=time.monotonic(),
+            knows_ports="ports" in said,
+            sources=known.sources if known else (),
+            hosts=known.hosts if known else (),
+        )
+        self._peers[node, link.name] = peer
+        (run, number), before = self._latest.get(node, ((-1, 0), peer))
+        is_new = run != said["run"]
+        if not is_new and number > said["n"]:
+            return
+        self._latest[node] = (said["run"], said["n"]), peer
+        if is_new:
+            self._announced.clear()  # To that peer all is news.
+        # Networks are tried all the time anyway.
+        news = frozenset(one for one in peer.suspect if one not in NETWORKS and (is_new or one not in before.suspect))
+        if news or is_new:
+            self._on_news(news)
 
     async def _probe(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
         source = ip_address(said["source"])
-        probes = [probe_of(self._rules[index], source, port) for index, port in said["probes"]]
+        # Release f4aa1ade names no ports, and does not know the outcome "reset".
+        vip_ports = said.get("at") or [self._rules[index].port for index, _ in said["probes"]]
+        probes = [
+            probe_of(replace(self._rules[index], port=vip_port), source, port)
+            for (index, port), vip_port in zip(said["probes"], vip_ports, strict=True)
+        ]
         with suppress(OSError):  # Without an answer the other node learns nothing, which is right.
             outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
+            outcomes = outcomes if "at" in said else [one.for_client for one in outcomes]
             self._send(link, mac, {"request": said["request"], "outcomes": outcomes})
 
     def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object], *, is_news: bool = True) -> None:
@@ -194,8 +255,14 @@ def probe_of(rule: Rule, source: Address, port: int) -> ClientProbe:
     return ClientProbe(rule.protocol, ClientConnection(source, port, rule.vip, rule.port))
 
 
+def _some(addresses: Sequence[Address], most: Mapping[int, int]) -> list[str]:
+    """Return the first addresses of each IP version, as texts."""
+    by_version = {version: [str(one) for one in addresses if one.version == version] for version in most}
+    return [one for version, texts in by_version.items() for one in texts[: most[version]]]
+
+
 def _bits(subjects: Iterable[int]) -> str:
-    return f"{sum(1 << subject for subject in subjects):x}"
+    return f"{sum(1 << subject for subject in subjects if not is_port(subject)):x}"
 
 
 def _subjects(bits: str) -> frozenset[int]:

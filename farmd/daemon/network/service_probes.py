@@ -3,6 +3,7 @@
 
 A node's own checks go over loopback, which passes every firewall. So it has another node ask each of its services
 through the VIP, the filter, the firewall and NAT. Clients behind a router also need that router, so it asks the router.
+`LinkProbes` tries the networks themselves.
 """
 
 from __future__ import annotations
@@ -12,37 +13,38 @@ import random
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from ipaddress import IPv4Interface, IPv6Interface
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError, KernelError
 from farmd.cluster.engine.calls import SetUnanswered
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.link_probes import LinkProbes
 from farmd.daemon.network.probe_peers import MOST_PROBES, ProbePeer, ProbePeers, probe_of
-from farmd.daemon.policy.health import shared_groups, unserved
-from farmd.daemon.policy.probe_verdict import ROUTERS, ProbeVerdicts
+from farmd.daemon.policy.health import owned_modules, unserved
+from farmd.daemon.policy.owner_ports import OwnerPorts
+from farmd.daemon.policy.probe_findings import ProbeMeanings
+from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, ProbeVerdicts, is_port, network_subject, port_subject
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.findings.catalogue.probes import (
-    PROBE_REFUSED,
-    PROBE_UNANSWERED,
-    ROUTER_UNREACHABLE,
+    FLOATING_SERVICE_ENDED,
+    NETWORK_CUT_OFF,
     UDP_UNPROBED,
-    WRONG_SOURCE,
 )
 from farmd.findings.finding import Finding
 from farmd.host.frames.client_probe import Outcome
 from farmd.host.frames.gateway import reachable
-from farmd.host.net.addresses import with_networks
+from farmd.host.net import interfaces
 from farmd.host.net.listeners import Listener
+from farmd.host.net.networks import Networks, links_of, own_networks
 from farmd.host.net.routes import FAR, next_hops
 from farmd.host.vips.probe_rules import ProbeRules
-from farmd.model.answers import ProbeData
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, Rule, with_listeners
+from farmd.model.rules import Address, Rule
 
 _ROUND_S = 6.0
 """Rarely enough for `ufw limit`, which bans an address at six connections in 30 s."""
@@ -51,10 +53,6 @@ _STALE_S = 30.0
 """Results count for this long while no other node probes."""
 _INHERITED_S = 20.0
 """What the last farmd gave away stays so for this long: then this one has its own results, and its peers'."""
-_KINDS = {Outcome.SILENT: PROBE_UNANSWERED, Outcome.REFUSED: PROBE_REFUSED, Outcome.WRONG_SOURCE: WRONG_SOURCE}
-
-_Networks = Mapping[str, Sequence[IPv4Interface | IPv6Interface]]
-"""This node's own addresses, by interface."""
 
 
 class ServiceProbes(Controller):
@@ -71,9 +69,13 @@ class ServiceProbes(Controller):
         engine: EngineSupervisor,
         links: Callable[[], Sequence[InterfaceFacts]],
         served: Callable[[], Collection[Listener]],
+        leave: Callable[[Mapping[str, Finding]], None],
         emit: EmitEvent,
     ) -> None:
-        """`links` returns the service interfaces; `served` the ports that a socket or NAT serves here."""
+        """`links` returns the service interfaces; `served` the ports that a socket or NAT serves here.
+
+        `leave` gets the modules with one owner for which this node should make way, and why.
+        """
         super().__init__(emit)
         self._config, self._engine, self._links, self._served = config, engine, links, served
         self._rules = {rule.index: rule for rule in config.rules if len(rule.ports) == 1}
@@ -84,7 +86,19 @@ class ServiceProbes(Controller):
         self._nftables_findings: list[Finding] = []
         self._began_s = self._answered_s = self._due_s = time.monotonic()
         self._probed_s: dict[int, float] = {}
-        self._inherited: frozenset[int] | None = None
+        self._inherited_rules: frozenset[int] | None = None
+        self._leave = leave
+        self._vips = frozenset(config.vips)
+        self._networks: Networks = {}
+        self._heartbeat_links: Sequence[InterfaceFacts] = ()
+        self._routers: dict[int, list[Address]] = {}
+        self._link_probes = LinkProbes(config, self._on_links)
+        self._meanings = ProbeMeanings(config, self._link_probes.names)
+        self._file = StateFile[list[str]](config.run_dir / "probes.json", [])
+        self._inherited = self._meanings.subjects(self._file.read())
+        self._worse = set(self._inherited)
+        """The subjects that fail here and pass elsewhere."""
+        self._ports = OwnerPorts(config, self._inherited)
         self._rounds = 0
 
     def is_probed(self, node: NodeId) -> bool:
@@ -96,83 +110,118 @@ class ServiceProbes(Controller):
     async def run(self) -> None:
         """Probe until cancelled."""
         try:
-            await super().run()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._link_probes.run(), name="link probes")
+                await super().run()
         finally:
             self._peers.close()
 
     async def step(self) -> StepResult:
         """Probe if that is due, tell the others, and tell the engine."""
-        links, verdicts = self._links(), self._verdicts
-        self._peers.listen(links)
-        networks = self._networks(links)
-        self._announce(networks)
+        verdicts = self._verdicts
+        is_due = time.monotonic() >= self._due_s
+        self._find_networks(is_due=is_due)
+        self._announce()
+        routers = [router for each in self._routers.values() for router in each]
+        self._link_probes.follow(self._networks, self._peers.heard, routers)
+        self._peers.name_hosts(self._link_probes.sources, self._link_probes.hosts)
         report = await self._engine.report()
-        if time.monotonic() >= self._due_s or verdicts.suspect - verdicts.failed.keys():
+        if is_due or any(one not in NETWORKS for one in verdicts.suspect - verdicts.failed.keys()):
+            if self._inherited:  # What the last farmd has found must not wait for the probes.
+                await self._conclude(report)
             self._due_s = time.monotonic() + _ROUND_S
-            await asyncio.gather(self._probe_rules(report, networks), self._probe_routers(links, networks))
-            self._announce(networks)
+            await asyncio.gather(self._probe_rules(report), self._probe_routers())
+            self._announce()
             report = await self._engine.report()
-        others = [peer for peer in self._peers.heard if report.view is not None and peer.node in report.view.members]
-        away = verdicts.given_away(time.monotonic(), {subject for peer in others for subject in peer.passed})
-        await self._give_away(report, away)
-        data = [
-            ProbeData(rule=rule.name, outcome=verdicts.outcomes[index])
-            for index, rule in self._rules.items()
-            if index in verdicts.outcomes
-        ]
-        return StepResult([*self._findings(away, others), *self._nftables_findings], data)
+        await self._conclude(report)
+        data = list(self._meanings.data(verdicts.outcomes))
+        return StepResult([*self._findings(report), *self._nftables_findings], data)
 
     def _on_news(self, suspect: frozenset[int]) -> None:
         self._verdicts.forget(suspect & self._verdicts.passed)
         self._due_s = 0.0
         self.wake()
 
-    def _announce(self, networks: _Networks) -> None:
-        addresses = {name: [one.ip for one in own] for name, own in networks.items()}
+    async def _on_links(self, are_answered: Mapping[int, bool]) -> None:
+        """Take a round of `LinkProbes`. If a node's only interface is dead, its heartbeats stop, which is faster."""
+        outcomes = {
+            network_subject(group): Outcome.ANSWERED if is_answered else Outcome.SILENT
+            for group, is_answered in are_answered.items()
+        }
+        is_calm = all(are_answered.values()) and outcomes.keys() <= self._verdicts.passed
+        if is_calm or not self._peers.has_second_way:
+            return
+        report = await self._engine.report()
+        for subject, outcome in outcomes.items():
+            self._verdicts.note(subject, outcome)
+        if not report.has_lease:
+            self._verdicts.forget(outcomes)
+        self._announce()
+        await self._conclude(report)
+
+    def _announce(self) -> None:
+        addresses = {link.name: [one.ip for one in own] for link, own in self._networks.items()}
         self._peers.announce(addresses, self._verdicts.passed, self._verdicts.suspect, self._verdicts.failed)
 
-    def _networks(self, links: Sequence[InterfaceFacts]) -> _Networks:
-        """Without link-local addresses, which NAT and many services treat unlike a client's."""
-        own = [(one, ifindex) for one, ifindex in with_networks() if not one.is_link_local]
-        return {link.name: [one for one, ifindex in own if ifindex == link.ifindex] for link in links}
+    def _find_networks(self, *, is_due: bool) -> None:
+        """Nodes also talk where only heartbeats go, to tell each other of a dead service interface."""
+        found = own_networks(self._links())
+        # While keepalived hands a VIP over, that is on an interface, too.
+        self._networks = {link: [one for one in own if one.ip not in self._vips] for link, own in found.items()}
+        if is_due:
+            elsewhere = set(self._config.me.addresses).difference(one.ip for own in found.values() for one in own)
+            others = own_networks(interfaces.every()) if elsewhere else {}
+            self._heartbeat_links = [link for link, own in others.items() if any(one.ip in elsewhere for one in own)]
+        self._peers.listen([*found, *self._heartbeat_links])
 
-    async def _probe_rules(self, report: EngineReport, networks: _Networks) -> None:
-        rules, now_s = await self._wanted(report), time.monotonic()
-        is_stale = now_s - self._answered_s > _STALE_S
-        self._verdicts.forget(self._rules.keys() - {rule.index for rule in rules if not is_stale})
+    async def _probe_rules(self, report: EngineReport) -> None:
+        now_s = time.monotonic()
+        rules, ports = await self._wanted(report)
+        subjects = {rule: rule.index for rule in rules}
+        kept = {*subjects.values(), *map(port_subject, ports)} if now_s - self._answered_s <= _STALE_S else set()
+        self._verdicts.forget({one for one in self._verdicts.outcomes if one in self._rules or is_port(one)} - kept)
+        subjects = {port: port_subject(port) for port in ports} | subjects
         known = self._verdicts.passed
-        rules.sort(key=lambda rule: (rule.index in known, self._probed_s.get(rule.index, 0.0)))
+        due = sorted(subjects, key=lambda one: (subjects[one] in known, self._probed_s.get(subjects[one], 0.0)))
         self._rounds += 1
         asked: dict[tuple[NodeId, Address], tuple[ProbePeer, dict[Rule, int]]] = {}
-        for rule, port in zip(rules[:MOST_PROBES], random.sample(PROBE_PORTS, MOST_PROBES), strict=False):
-            self._probed_s[rule.index] = now_s
-            if client := self._client_of(rule.vip, networks):
+        for rule, port in zip(due, random.sample(PROBE_PORTS, MOST_PROBES), strict=False):
+            self._probed_s[subjects[rule]] = now_s
+            if (client := self._client_of(rule.vip)) and (client[0].knows_ports or rule in rules):
                 asked.setdefault((client[0].node, client[1]), (client[0], {}))[1][rule] = port
         if not asked or not report.has_lease:
             return
         await self._prepare_nftables()
-        found = await asyncio.gather(*(self._ask(peer, source, ports) for (_, source), (peer, ports) in asked.items()))
+        found = await asyncio.gather(*(self._ask(peer, source, each) for (_, source), (peer, each) in asked.items()))
         after = await self._engine.report()
-        if after.has_lease and after.boot == report.boot:
-            for index, outcome in (pair for outcomes in found for pair in outcomes.items()):
-                self._verdicts.note(index, outcome)
-                self._answered_s = now_s
+        if not (after.has_lease and after.boot == report.boot):
+            return
+        for rule, outcome in (pair for outcomes in found for pair in outcomes.items()):
+            self._answered_s = now_s
+            if rule in rules:
+                self._verdicts.note(rule.index, outcome.for_client)
+            if rule in ports and (counted := self._ports.counted(rule, outcome, now_s)):
+                self._verdicts.note(port_subject(rule), counted.for_client)
 
-    async def _wanted(self, report: EngineReport) -> list[Rule]:
-        """The rules that should get clients here, and look served from inside. Others report a missing listener."""
+    async def _wanted(self, report: EngineReport) -> tuple[list[Rule], list[Rule]]:
+        """Return the rules that should get clients here and look served from inside, and the `OwnerPorts`."""
         view = report.view
         if view is None or not self._engine.goes_by_our_config(report):
-            return []
+            return [], []
         rules = [rule for rule in self._rules.values() if view.weights[rule.group][self._config.me.id]]
-        silent = unserved(self._config, rules, await asyncio.to_thread(self._served)) if rules else ()
-        return [rule for rule in rules if rule not in silent and rule.index not in report.missing]
+        served = await asyncio.to_thread(self._served) if rules or self._ports.are_any else ()
+        silent = unserved(self._config, rules, served) if rules else ()
+        rules = [rule for rule in rules if rule not in silent and rule.index not in report.missing]
+        return rules, self._ports.wanted(served, time.monotonic())
 
-    def _client_of(self, vip: Address, networks: _Networks) -> tuple[ProbePeer, Address] | None:
-        """A peer and its address, in the VIP's own network if possible. Peers take turns: one of them may be banned."""
+    def _client_of(self, vip: Address) -> tuple[ProbePeer, Address] | None:
+        """A peer and its address, in the VIP's own network if it has one. Peers take turns: one may be banned."""
         found = [
             (vip in own.network, peer, address)
+            for link in links_of(vip, self._networks)
             for peer in self._peers.heard
-            for own in networks.get(peer.interface, ())
+            if peer.interface == link.name
+            for own in self._networks[link]
             for address in peer.addresses
             if address.version == vip.version and address in own.network
         ]
@@ -186,7 +235,7 @@ class ServiceProbes(Controller):
         except KernelError as error:
             self._nftables_findings = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
 
-    async def _ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[int, Outcome]:
+    async def _ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[Rule, Outcome]:
         """The outcomes by rule, as far as they are known."""
         probes = {rule: probe_of(rule, source, port) for rule, port in ports.items()}
         probes = {rule: probe for rule, probe in probes.items() if probe.is_answerable or not self._nftables_findings}
@@ -199,46 +248,65 @@ class ServiceProbes(Controller):
             with suppress(KernelError):  # A firewall's reload has just removed the table.
                 arrived = await self._nftables.arrived()
                 outcomes |= {rule: Outcome.ANSWERED if ports[rule] in arrived else was for rule, was in mute.items()}
-        return {rule.index: outcome for rule, outcome in outcomes.items()}
+        return outcomes
 
-    async def _probe_routers(self, links: Sequence[InterfaceFacts], networks: _Networks) -> None:
+    async def _probe_routers(self) -> None:
         """Ask the routers by ARP or Neighbour Discovery. The kernel notices only after half a minute of traffic."""
-        by_index = {link.ifindex: link for link in links}
+        by_index = {link.ifindex: link for link in self._networks}
 
         async def answers(router: Address, link: InterfaceFacts) -> bool:
-            own = next((one.ip for one in networks[link.name] if router in one.network), None)
+            own = next((one.ip for one in self._networks[link] if router in one.network), None)
             return await reachable(router, link, _ROUTER_S * self._config.timing.slack, own)
 
         for version, subject in ROUTERS.items():
             ends = [(FAR[version], vip) for vip in self._config.vips if vip.version == version and self._peers.heard]
             hops = [(router, by_index[index]) for router, index in next_hops(ends) if index in by_index]
+            self._routers[version] = [router for router, _ in hops]
             if said := await asyncio.gather(*(answers(*hop) for hop in hops)):
                 self._verdicts.note(subject, Outcome.ANSWERED if all(said) else Outcome.SILENT)
             else:
                 self._verdicts.forget([subject])
 
-    async def _give_away(self, report: EngineReport, subjects: Collection[int]) -> None:
-        if report.unanswered is None or not self._engine.goes_by_our_config(report):
+    def _others(self, report: EngineReport) -> list[ProbePeer]:
+        return [peer for peer in self._peers.latest if report.view is not None and peer.node in report.view.members]
+
+    async def _conclude(self, report: EngineReport) -> None:
+        """Make way for other nodes in all that fails here and passes there."""
+        others = self._others(report)
+        now_s = time.monotonic()
+        is_young = now_s - self._began_s < _INHERITED_S * self._config.timing.slack
+        self._inherited = self._inherited - self._verdicts.passed if is_young else set()
+        worse = self._verdicts.given_away(now_s, {subject for peer in others for subject in peer.passed})
+        if worse | self._inherited != self._worse:
+            self._worse = worse | self._inherited
+            self._file.try_write(self._meanings.names(self._worse))
+        if not self._engine.goes_by_our_config(report):
             return
-        shared = shared_groups(self._config)
-        rules = {
-            rule.index
-            for rule in with_listeners(self._config.rules)
-            if rule.group in shared and (rule.index in subjects or ROUTERS[rule.vip.version] in subjects)
-        }
-        self._inherited = report.unanswered if self._inherited is None else self._inherited
-        if time.monotonic() - self._began_s < _INHERITED_S * self._config.timing.slack:
-            rules |= self._inherited
+        self._leave(self._meanings.to_leave(report, self._worse, {peer.node: peer.failed for peer in others}))
+        if report.unanswered is None:
+            return
+        if self._inherited_rules is None:
+            self._inherited_rules = report.unanswered
+        rules = self._meanings.shared_rules(worse).union(self._inherited_rules if is_young else ())
         if rules != report.unanswered:
             await self._engine.call(SetUnanswered(sorted(rules)))
 
-    def _findings(self, away: Collection[int], others: Sequence[ProbePeer]) -> Iterator[Finding]:
-        """A router that answers no node may ignore such questions. `AnswerWatch` tells if the kernel misses it, too."""
-        me, names = self._config.me, {node.id: node.name for node in self._config.nodes}
-        for version, subject in ROUTERS.items():
-            if subject in away:
-                yield ROUTER_UNREACHABLE(server=me.name, version=version)
-        for node, failed in ({me.id: self._verdicts.failed} | {peer.node: peer.failed for peer in others}).items():
-            for rule in (self._rules[index] for index in sorted(failed.keys() & self._rules.keys())):
-                place = {"vip": rule.vip, "protocol": rule.protocol, "port": rule.port}
-                yield _KINDS[failed[rule.index]](server=names.get(node, node), **place)
+    def _findings(self, report: EngineReport) -> Iterator[Finding]:
+        me = self._config.me
+        others = self._others(report)
+        passed_elsewhere = {subject for peer in others for subject in peer.passed}
+        found = list(self._meanings.findings(me.id, self._verdicts.failed, self._worse))
+        for peer in others:
+            worse = peer.failed.keys() & (passed_elsewhere | self._verdicts.passed)
+            found += self._meanings.findings(peer.node, peer.failed, worse)
+        yield from found
+        cut_off = {one.values["peer"] for one in found if one.kind is NETWORK_CUT_OFF}
+        there = {peer.node for peer in others}
+        names = {node.id: node.name for node in self._config.nodes if node.id in there and node.name not in cut_off}
+        yield from self._link_probes.findings({} if me.name in cut_off else names)
+        ended = {self._config.groups[group].name: ports for group, ports in self._ports.ended(passed_elsewhere).items()}
+        for module in owned_modules(self._config, report) if ended and self._engine.goes_by_our_config(report) else ():
+            if module.name in ended:
+                yield FLOATING_SERVICE_ENDED(
+                    server=me.name, module=module.name, ports=list(map(str, ended[module.name]))
+                )

@@ -123,6 +123,15 @@ def shared_groups(config: FarmConfig) -> list[int]:
     return [group.index for group in config.groups if group.name not in config.single]
 
 
+def owned_modules(config: FarmConfig, report: EngineReport) -> list[ModuleConfig]:
+    """Return the modules whose clients this node has all to itself now. `report` must go by `config`."""
+    view = report.view
+    if view is None or not report.has_lease:
+        return []
+    owners = {one.name: {node for node in view.members if view.weights[one.index][node]} for one in config.groups}
+    return [module for module in config.modules if module.has_one_owner and owners.get(module.name) == {config.me.id}]
+
+
 def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
     """The rules for which nothing listens on this node, although something should."""
     expected = {rule.index for rule in with_listeners(config.service_rules)}

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From single probes to a decision: which rules this node gives away. Pure.
+"""From single probes to a decision: in what this node is worse than another. Pure.
 
-A *subject* is what is probed: a rule, by its index, or the routers of one IP version.
+A *subject* is what is probed: a rule, by its index; the routers of one IP version; the networks of a group; or one port
+of a VIP that has one owner.
 
 A node gives away only what another node passes. So if one change of a firewall hits all nodes, no client moves. That
 needs a fresh word of the others: a node that hears of a peer's first failure withdraws its own pass, and probes again.
@@ -13,12 +14,34 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 
 from farmd.host.frames.client_probe import Outcome
-from farmd.model.rules import MAX_RULES
+from farmd.model.rules import MAX_GROUPS, MAX_RULES, Rule
 
 ROUTERS = {4: MAX_RULES + 1, 6: MAX_RULES + 2}
+NETWORKS = range(MAX_RULES + 3, MAX_RULES + 3 + MAX_GROUPS)
+_PORTS = 1 << 16
 _FAILURES = 3
 _HOLD_S = 20.0
 """What is given away stays so for this long after the last pass elsewhere: the other node's farmd may be restarting."""
+
+
+def network_subject(group: int) -> int:
+    """Return the subject for all networks in which a group has VIPs."""
+    return NETWORKS[group]
+
+
+def port_subject(rule: Rule) -> int:
+    """Return the subject for a rule that is narrowed down to one port."""
+    return rule.index * _PORTS + rule.port
+
+
+def is_port(subject: int) -> bool:
+    """Return whether this is a `port_subject`."""
+    return subject >= _PORTS
+
+
+def rule_and_port(subject: int) -> tuple[int, int]:
+    """Return the rule's index and the port of a `port_subject`."""
+    return divmod(subject, _PORTS)
 
 
 class ProbeVerdicts:
@@ -29,8 +52,8 @@ class ProbeVerdicts:
         """The last of each subject."""
         self._failures: dict[int, int] = {}
         self._passed_elsewhere: Set[int] = frozenset()
-        self._worse: set[int] = set()
-        """The subjects whose last probe has failed while another node passed."""
+        self._worse: dict[int, int] = {}
+        """How many of a subject's last probes have failed while another node passed."""
         self._away_until_s: dict[int, float] = {}
 
     def note(self, subject: int, outcome: Outcome) -> None:
@@ -38,7 +61,7 @@ class ProbeVerdicts:
         self.outcomes[subject] = outcome
         self._failures[subject] = 0 if outcome is Outcome.ANSWERED else self._failures.get(subject, 0) + 1
         is_worse = outcome is not Outcome.ANSWERED and subject in self._passed_elsewhere
-        (self._worse.add if is_worse else self._worse.discard)(subject)
+        self._worse[subject] = self._worse.get(subject, 0) + 1 if is_worse else 0
 
     def forget(self, subjects: Iterable[int]) -> None:
         """Nothing is known of these any more."""
@@ -64,7 +87,9 @@ class ProbeVerdicts:
     def given_away(self, now_s: float, passed_elsewhere: Set[int]) -> set[int]:
         """The subjects for which another node is better than this one."""
         self._passed_elsewhere = passed_elsewhere
-        self._worse &= passed_elsewhere
-        until_s = self._away_until_s | dict.fromkeys(self._worse, now_s + _HOLD_S)
+        self._worse = {subject: count for subject, count in self._worse.items() if subject in passed_elsewhere}
+        # A network's next question is always on its way, so its first failure may be older than the other's pass.
+        worse = (subject for subject, count in self._worse.items() if count >= (2 if subject in NETWORKS else 1))
+        until_s = self._away_until_s | dict.fromkeys(worse, now_s + _HOLD_S)
         self._away_until_s = {subject: until_s[subject] for subject in self.failed if until_s.get(subject, 0) > now_s}
         return set(self._away_until_s)

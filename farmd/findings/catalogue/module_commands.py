@@ -64,8 +64,8 @@ SWITCHOVER_STANDBY_DRAINED = refusal(
 SWITCHOVER_STANDBY_STOPPED = refusal(
     "switchover-standby-stopped",
     "module {module}",
-    "it is stopped on {peer}, or farmd does not run there",
-    "Run `farmctl --node {peer} module start {module}` first",
+    "it is stopped on {peer}, or farmd does not run there, or clients cannot reach that node",
+    "Run `farmctl --node {peer} module start {module}` first, or do what `farmctl status` says",
     runbook="switchover-refused",
 )
 SWITCHOVER_FIREWALL = refusal(

@@ -2,6 +2,7 @@
 """Findings about modules: applications that do not serve, and what would prevent a failover."""
 
 from farmd.findings.catalogue.members import ONE_VOTER
+from farmd.findings.catalogue.probes import NETWORK_CUT_OFF
 from farmd.findings.catalogue.traffic import FARMD_STOPPED
 from farmd.findings.finding import Severity, error, warning
 
@@ -55,6 +56,20 @@ MODULE_STARTING = MODULE_NOT_SERVING.variant(
 CHECK_FAILS = warning(
     "check-fails", "module {module} has clients, but {cause}", _SHOW, action="look", runbook="module-restarts"
 )
+OWNER_CHECK_FAILS = CHECK_FAILS.variant(
+    severity=Severity.ERROR,
+    remedy="Fix that. The check has a weight, so the module moves only to a node whose priority is higher now, and "
+    "only with `failback`. " + _SHOW,
+)
+STANDBY_CHECK_FAILS = CHECK_FAILS.variant(text="module {module} would take over on this node, but {cause}")
+ROUTE_NOT_SET = error(
+    "route-not-set",
+    'module {module} lacks its {what} "{words}" on this node: {cause}',
+    "Try `ip {what} add` with these words. Fix the network, or correct module.toml and run `farmctl apply`",
+    runbook="floating-vip",
+    logged_as="host.trouble",
+    after_s=2.0,
+)
 CHECK_NEVER_PASSED = error(
     "check-never-passed",
     "module {module} has a new check {check} that has never passed: {cause}",
@@ -106,6 +121,7 @@ PEER_STOPPED = STANDBY_STOPPED.variant(
     remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost. "
     "If its package is being updated there, wait",
     action="",
+    caused_by=(NETWORK_CUT_OFF,),
 )
 PEER_STOPPED_FOR_RESTORE = PEER_STOPPED.variant(
     remedy="If you restore its files, leave it so until you have run `farmctl module resume`. Then: " + _START_THERE

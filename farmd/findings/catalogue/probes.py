@@ -2,7 +2,7 @@
 """What other nodes find when they ask a node's services as a client would."""
 
 from farmd.findings.catalogue.host import PORT_CLOSED
-from farmd.findings.finding import error, warning
+from farmd.findings.finding import Severity, error, warning
 
 PROBE_UNANSWERED = PORT_CLOSED.variant(
     text="{server} does not answer at {vip} on {protocol} port {port}: a firewall drops it, or the service hangs",
@@ -34,4 +34,59 @@ UDP_UNPROBED = warning(
     "farmd cannot test whether the firewall of {me} lets UDP clients in: {cause}",
     "Install nftables, or see why `nft list ruleset` fails",
     runbook="firewall",
+)
+FLOATING_PORT_CLOSED = PROBE_UNANSWERED.variant(
+    text="{server} listens on {protocol} port {port}, but no longer answers there at the floating VIP {vip}",
+    remedy="Check the firewall and NAT on {server}. If you have closed the port on purpose, run `systemctl restart "
+    "farmd` there: it then forgets the port, and clients notice nothing",
+)
+FLOATING_SERVICE_ENDED = error(
+    "floating-service-ended",
+    "{server} has the VIPs of module {module}, but nothing listens there any more on port {ports:,}",
+    "Start the service, and give the module a `[[check]]` for it, so that the VIPs move when it fails. If the service "
+    "is gone for good, run `systemctl restart farmd` on each node: it then forgets the ports",
+    runbook="vip-silent",
+    logged_as="port.closed",
+    after_s=8.0,
+)
+NETWORK_CUT_OFF = error(
+    "node-cut-off",
+    "clients of {group} cannot reach {peer}: no host answers it on {interfaces:,}, where another node gets answers",
+    "Check the switch port of {peer}, and its VLAN. Clients go to another node if one can take them",
+    runbook="some-clients-fail",
+    logged_as="host.trouble",
+    varying=("interfaces",),
+)
+ROUTER_CUT_OFF = NETWORK_CUT_OFF.variant(
+    text="clients of {group} cannot reach {peer}: the IPv{version} router does not answer it, but answers another node",
+    remedy=ROUTER_UNREACHABLE.remedy.replace("{server}", "{peer}"),
+)
+PORT_CUT_OFF = NETWORK_CUT_OFF.variant(
+    text="clients of {group} cannot reach {peer} at {vip} on {protocol} port {port} any more, but reach another node",
+    remedy="Compare the firewall and NAT of {peer} with the other nodes'. Clients go to another node if one can take "
+    "them",
+    logged_as="port.closed",
+)
+NETWORK_SPLIT = error(
+    "vip-network-split",
+    "{nodes} do not reach each other on {interface}, which has VIPs, so clients there may reach only one of them",
+    "Check their switch ports and VLAN, and the links between the switches. farmd cannot tell which node is cut off: "
+    "`farmctl drain NODE` moves the clients away from one",
+    runbook="some-clients-fail",
+    logged_as="host.trouble",
+    after_s=8.0,
+)
+NETWORK_ALWAYS_SPLIT = NETWORK_SPLIT.variant(severity=Severity.WARNING)
+PACKETS_LOST = warning(
+    "packets-lost",
+    "{server} loses packets on {interface}: about {percent}% of its probes get no answer",
+    "Check its cable and switch port, and `ip -s link show {interface}`. `farmctl drain {server}` moves its clients "
+    "away meanwhile",
+    runbook="some-clients-fail",
+    logged_as="host.trouble",
+    varying=("percent",),
+)
+PACKETS_LOST_BETWEEN = PACKETS_LOST.variant(
+    text="packets get lost on {interface} between {server} and {other}: about {percent}% of the probes get no answer",
+    remedy="Check the cable and switch port of both, and `ip -s link show {interface}`",
 )

@@ -2,6 +2,7 @@
 """Findings about clients: groups that nobody serves, and services that are gone while their nodes are fine."""
 
 from farmd.findings.catalogue.members import NODE_FAILED
+from farmd.findings.catalogue.probes import NETWORK_CUT_OFF
 from farmd.findings.finding import error, refusal, warning
 
 _START = (
@@ -37,7 +38,7 @@ PEER_CANNOT_SERVE = error(
     "See `farmctl status` on {peer}"
     "{is_unwell:?. If it is stopped there, run `farmctl --node {peer} module start {group}`}" + _OWN_GROUPS,
     runbook="module-restarts",
-    caused_by=(NODE_FAILED,),
+    caused_by=(NODE_FAILED, NETWORK_CUT_OFF),
 )
 PEER_SERVES_UNWELL = PEER_CANNOT_SERVE.variant(
     text="a check of module {group} fails on {peer}, too", remedy="See `farmctl status` on {peer}"
@@ -87,6 +88,7 @@ ROLL_UNDER_WAY = warning(
     "Wait. If the command was killed, this ends by itself within {lease_s} s",
     runbook="deploy",
 )
+ROLL_ELSEWHERE = ROLL_UNDER_WAY.variant(text="{what} by {by}: {server} gets no clients meanwhile", remedy="Wait")
 NODE_RECOVERING = warning(
     "node-recovering",
     "{peer} can serve group {group} again, and gets its clients back soon",

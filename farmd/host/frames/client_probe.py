@@ -45,6 +45,13 @@ class Outcome(StrEnum):
     REFUSED = "refused"
     WRONG_SOURCE = "wrong-source"
     """The answer came from another address than the VIP, so a client drops it."""
+    RESET = "reset"
+    """Refused by TCP itself: the SYN has come through, and nothing listens."""
+
+    @property
+    def for_client(self) -> Outcome:
+        """The same as a client sees it, to whom it does not matter who refuses."""
+        return Outcome.REFUSED if self is Outcome.RESET else self
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +95,7 @@ class ClientProbe:
         if source != ends.vip.packed:
             return Outcome.WRONG_SOURCE
         is_reset = self.protocol is Protocol.TCP and int.from_bytes(rest[13:14]) & _RST
-        return Outcome.REFUSED if is_reset else Outcome.ANSWERED
+        return Outcome.RESET if is_reset else Outcome.ANSWERED
 
     def _segment(self, sequence: int, flags: int) -> bytes:
         """With the option MSS: firewalls take a SYN without one for an attack."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 
 from farmd.base.errors import reason
@@ -52,9 +52,10 @@ def on_interface(index: int) -> list[Address]:
     return [address for address, _, ifindex, _ in _read() if ifindex == index]
 
 
-def with_networks() -> list[tuple[IPv4Interface | IPv6Interface, int]]:
-    """Every address with its network, and the index of its interface. Raises OSError."""
-    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in _read()]
+def with_networks(only: Collection[int] | None = None) -> list[tuple[IPv4Interface | IPv6Interface, int]]:
+    """Every address with its network, and the index of its interface; `only` names such indexes. Raises OSError."""
+    found = (one for one in _read() if only is None or one[2] in only)
+    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in found]
 
 
 def beyond_host() -> set[Address]:

@@ -16,6 +16,8 @@ from farmd.model.rules import Address, Protocol
 
 _ANSWER = struct.Struct("!4xH2x16s")
 """Of `struct inet_diag_msg` after family and state: local port and local address, in network order."""
+_QUEUE = struct.Struct("=56xII")
+"""Of the same, for a listening socket: the connections that wait to be accepted, and how many may."""
 _ANSWER_BYTES = 72
 _V6_ONLY = 11
 """INET_DIAG_SKV6ONLY, one byte: an IPv6 socket that takes no IPv4."""
@@ -39,6 +41,8 @@ class Listener:
     both: bool = False
     cgroup: int = field(default=0, compare=False)
     """The control group that opened it: the inode number of its folder."""
+    is_full: bool = field(default=False, compare=False)
+    """Its queue of new connections is more than half full, so the kernel may drop SYNs at any moment."""
 
     def takes(self, protocol: Protocol, address: Address, ports: range) -> bool:
         """Whether packets to that address, and to one of the ports, are this socket's."""
@@ -68,10 +72,12 @@ def _each(protocol: Protocol, ports: range) -> Iterator[Listener]:
             port, packed = _ANSWER.unpack_from(data, start)
             options = fields(data, start + _ANSWER_BYTES, end)
             cgroup = int.from_bytes(options.get(_CGROUP_ID, b""), sys.byteorder)
+            waiting, backlog = _QUEUE.unpack_from(data, start)
+            is_full = protocol is Protocol.TCP and 2 * waiting > backlog
             if family == socket.AF_INET:
-                yield Listener(protocol, IPv4Address(packed[:4]), port, cgroup=cgroup)
+                yield Listener(protocol, IPv4Address(packed[:4]), port, cgroup=cgroup, is_full=is_full)
             else:
                 address = IPv6Address(packed)
                 mapped = address.ipv4_mapped
                 both = options.get(_V6_ONLY) != b"\1"
-                yield Listener(protocol, mapped or address, port, both, cgroup)
+                yield Listener(protocol, mapped or address, port, both, cgroup, is_full)

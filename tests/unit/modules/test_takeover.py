@@ -371,6 +371,13 @@ def test_a_full_disk_sends_the_module_to_a_node_that_has_room_and_does_not_take_
     assert other.poll(SERVES) == [MirrorVerb.SWAP]
 
 
+def test_a_node_that_is_cut_off_hands_over_only_to_a_standby_that_has_everything(node: Node) -> None:
+    assert node.poll(replace(SERVES, in_sync=False), runs=True, is_cut_off=True) == [True]
+    assert node.poll(SERVES, peer_wanted=False) == [True]
+    assert node.poll(peer_wanted=True) == [False]
+    assert node.poll(runs=False) == [MirrorVerb.SWAP]
+
+
 def test_a_drained_node_gives_the_module_away_if_the_other_one_can_take_it(node: Node) -> None:
     assert node.poll(SERVES, runs=True, drained=True, peer_drained=True) == [True]
     assert node.poll(peer_drained=False, peer_in_view=False) == [MirrorVerb.PEER_GONE]

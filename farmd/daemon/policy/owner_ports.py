@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which ports of a VIP with one owner are probed, on the owner and on its standbys, and which results count. Pure.
+
+A port counts only once it has answered on this node. A firewall may close it on purpose, or admit only some clients,
+and that must move nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+
+from farmd.config.farm.values import API_PORT, HEALTH_PORT, METRICS_PORT, FarmConfig
+from farmd.config.module.pair import REGISTER_PORT
+from farmd.config.shared_paths import SYNC_PORT
+from farmd.daemon.policy.probe_verdict import port_subject
+from farmd.host.frames.client_probe import DNS_PORT, Outcome
+from farmd.host.net.listeners import Listener
+from farmd.model.rules import Protocol, Rule
+
+MOST_PORTS = 32
+"""Their results must fit into one frame."""
+_SSH_PORT = 22
+"""Not probed: its firewall rule may ban the prober."""
+_EPHEMERAL = 32768
+_RETRY_S = 60.0
+"""For a port that has never answered. A firewall may log each attempt."""
+
+
+class OwnerPorts:
+    """One node's part. A port is a rule that is narrowed down to that one port."""
+
+    def __init__(self, config: FarmConfig, opened: Collection[int]) -> None:
+        """`opened`: the subjects that the last farmd has counted."""
+        here = {module.name for module in config.modules if module.has_one_owner and module.is_on(config.me.name)}
+        rules = [rule for rule in config.rules if config.groups[rule.group].name in here]
+        floating = set(config.floating_vips)
+        self._named = [rule for rule in rules if len(rule.ports) == 1 and rule.protocol is Protocol.TCP]
+        self._floating = {(rule.vip, rule.protocol): rule for rule in rules if rule.vip in floating}
+        # One VIP of each IP version stands for a module's others.
+        self._first = {(one.group, one.vip.version, one.protocol): one for one in reversed(self._floating.values())}
+        mirrors = (module.pair.port for module in config.modules if module.pair)
+        self._not_for_clients = {_SSH_PORT, API_PORT, METRICS_PORT, HEALTH_PORT, REGISTER_PORT, SYNC_PORT, *mirrors}
+        self._opened = set(opened)
+        self._retry_s: dict[int, float] = {}
+        self._listening: set[Rule] = set()
+        self._common: set[Rule] = set()
+        """The ports of floating VIPs that have answered here and on another node."""
+
+    @property
+    def are_any(self) -> bool:
+        """Whether this node may own any VIP."""
+        return bool(self._named or self._floating)
+
+    def wanted(self, served: Collection[Listener], now_s: float) -> list[Rule]:
+        """Return the ports to probe now. A full queue drops SYNs as a firewall does, but a move would not help."""
+        self._listening = set(self._at_floating_vips(served))
+        full = {one.port for one in served if one.is_full}
+        ports = [*self._named, *sorted(self._listening, key=lambda one: (one.port, one.index))][:MOST_PORTS]
+        return [one for one in ports if one.port not in full and self._retry_s.get(port_subject(one), 0) <= now_s]
+
+    def counted(self, port: Rule, outcome: Outcome, now_s: float) -> Outcome | None:
+        """Return what a probe's outcome says about the way to this node; None if nothing."""
+        if outcome is Outcome.RESET and port in self._named:
+            outcome = Outcome.ANSWERED  # The SYN has arrived, and a standby has no listener.
+        subject = port_subject(port)
+        if outcome is Outcome.ANSWERED:
+            self._opened.add(subject)
+        if subject in self._opened:
+            return outcome
+        self._retry_s[subject] = now_s + _RETRY_S * (subject in self._retry_s)  # The first probe may just be lost.
+        return None
+
+    def ended(self, passed_elsewhere: Collection[int]) -> dict[int, list[int]]:
+        """Return, by group, the ports of a service that ran on several nodes, if none of them listens here any more."""
+        opened = (one for one in self._listening if port_subject(one) in self._opened)
+        self._common.update(one for one in opened if port_subject(one) in passed_elsewhere)
+        groups = {one.group for one in self._common} - {one.group for one in self._common & self._listening}
+        return {group: sorted({one.port for one in self._common if one.group == group}) for group in groups}
+
+    def _at_floating_vips(self, served: Collection[Listener]) -> Iterator[Rule]:
+        for one in served:
+            answers = one.protocol is Protocol.TCP or one.port == DNS_PORT
+            if not answers or one.port in self._not_for_clients or one.port >= _EPHEMERAL:
+                continue
+            named = self._floating.get((one.address, one.protocol))
+            for rule in [named] if named else self._first.values():
+                if one.takes(rule.protocol, rule.vip, rule.ports):
+                    yield replace(rule, port=one.port, last_port=None)

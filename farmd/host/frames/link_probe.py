@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Asks hosts on one link whether they are there, by ARP or Neighbour Discovery.
+
+Their kernels answer, so neither a firewall for IP nor a program that is busy makes a host look absent. Answers wait in
+the socket until they are read, so a pause of this process loses none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
+
+from farmd.base.net.packet_socket import queued
+from farmd.host.frames import neighbour
+from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_HALF, Instruction, accept_if, attach, hear
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.rules import Address
+
+_ETHERTYPE = {4: neighbour.ETH_P_ARP, 6: neighbour.ETH_P_IPV6}
+_ICMPV6 = (LOAD_BYTE, 20, 58)
+_ANSWER = {4: [(LOAD_HALF, 20, 2)], 6: [_ICMPV6, (LOAD_BYTE, 54, 136)]}
+_QUESTION = {4: [(LOAD_HALF, 20, 1)], 6: [_ICMPV6, (LOAD_BYTE, 54, 135)]}
+_ARP_SENDER = slice(28, 32)
+_AT_ONCE = 512
+
+
+class LinkProbe:
+    """One socket on one interface. It speaks the IP version of `own`."""
+
+    def __init__(self, link: InterfaceFacts, own: IPv4Interface | IPv6Interface) -> None:
+        """Raises KernelError."""
+        self.own = own
+        self._link = link
+        self._overhears = False
+        self._macs: dict[Address, bytes] = {}
+        """Of the hosts that have answered the last question. Only others are asked by broadcast."""
+        self._wire = hear(link.name, _ETHERTYPE[own.version], list(self._program()))
+
+    def close(self) -> None:
+        """Give the socket back."""
+        self._wire.close()
+
+    def ask(self, hosts: Iterable[Address], *, overhears: bool) -> None:
+        """Send each host one question. With `overhears`, other hosts' questions are received, too. Raises OSError."""
+        if overhears != self._overhears:
+            self._overhears = overhears
+            attach(self._wire, list(self._program()))
+        for host in hosts:
+            if isinstance(host, IPv4Address):
+                frame = neighbour.arp_request(self._link.mac, IPv4Address(self.own.ip), host)
+            else:
+                frame = neighbour.solicitation(self._link.mac, IPv6Address(self.own.ip), host)
+            with suppress(OSError):  # The interface is down or full, so no answer comes.
+                self._wire.send(self._macs.get(host, frame[:6]) + frame[6:])
+
+    def read(self) -> tuple[dict[Address, bytes], list[Address]]:
+        """Return the hosts that have answered this one since the last call, with their MACs, and those overheard."""
+        self._macs = {}
+        overheard = []
+        for frame in queued(self._wire, _AT_ONCE):
+            host: Address
+            if self.own.version == 4:
+                host = IPv4Address(int.from_bytes(frame[_ARP_SENDER]))
+                is_answer = neighbour.is_arp_reply(frame, host)
+            elif sender := neighbour.discovered(frame):
+                host = sender[0]
+                is_answer = neighbour.is_advertisement(frame, host)
+            else:
+                continue
+            if is_answer and frame[:6] == self._link.mac:
+                self._macs[host] = frame[6:12]
+            else:
+                overheard.append(host)
+        return self._macs, overheard
+
+    def _program(self) -> Iterator[Instruction]:
+        yield from accept_if(_ANSWER[self.own.version])
+        if self._overhears:
+            yield from accept_if(_QUESTION[self.own.version])

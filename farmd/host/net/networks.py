@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The networks that this host is in, and the other hosts that its kernel knows there."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from collections.abc import Collection, Mapping, Sequence
+from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from itertools import islice
+
+from farmd.host.net.addresses import with_networks
+from farmd.host.net.dumps import dump, fields
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.rules import Address
+
+_GET_NEIGHBOURS = 30
+_NEIGHBOUR = struct.Struct("=8xH2x")
+"""Of `struct ndmsg`: the state."""
+_DESTINATION = 1
+_MAC = 2
+_REACHABLE = 0x02
+_HAS_ANSWERED = _REACHABLE | 0x04 | 0x08 | 0x10
+"""Also STALE, DELAY and PROBE."""
+_MOST_ENTRIES = 1024
+
+Networks = Mapping[InterfaceFacts, Sequence[IPv4Interface | IPv6Interface]]
+"""This host's own addresses, by interface."""
+
+
+def own_networks(links: Collection[InterfaceFacts]) -> Networks:
+    """Return the addresses of `links`, except link-local ones. Raises OSError."""
+    own = with_networks({link.ifindex for link in links})
+    return {link: [one for one, index in own if index == link.ifindex and not one.is_link_local] for link in links}
+
+
+def links_of(vip: Address, networks: Networks) -> list[InterfaceFacts]:
+    """Return the interfaces that are in the VIP's network. If none is, its clients may come by any."""
+    return [link for link, own in networks.items() if any(vip in one.network for one in own)] or list(networks)
+
+
+def neighbours() -> dict[Address, bytes]:
+    """Return hosts and their MACs from the kernel's table, those that have answered lately first. Raises OSError."""
+    found = []
+    for data, start, end in islice(dump(socket.NETLINK_ROUTE, _GET_NEIGHBOURS, bytes(_NEIGHBOUR.size)), _MOST_ENTRIES):
+        (state,) = _NEIGHBOUR.unpack_from(data, start)
+        if state & _HAS_ANSWERED:
+            said = fields(data, start + _NEIGHBOUR.size, end)
+            found.append((state != _REACHABLE, said[_DESTINATION], said.get(_MAC, b"")))
+    return {ip_address(packed): mac for _, packed, mac in sorted(found)}
