@@ -10,6 +10,7 @@ from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import NO_VOTER_SET
 
+_SETTLED = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 _WRITE_NS = 5_000_000_000
 """A node may take so long for a voter set, because its farmd starts again before it writes one."""
 
@@ -33,9 +34,13 @@ class MemberStates:
         if state.view.voter_set != self._voter_set:
             self._voter_set, self._writing_since_ns = state.view.voter_set, {}
         self._writing_since_ns = {node: self._writing_since_ns.get(node, now_ns) for node in _writing(state, now_ns)}
+        is_between_views = not state.started and state.opened and state.lease.deadline_ns > now_ns
         for node in sorted(state.settings.everyone):
+            was = self._since.get(node, (None, 0))[0]
             now = _member_state(state, now_ns, node)
-            if self._since.get(node, (None, 0))[0] is not now:
+            # A member that stays in the next view does not join anew.
+            stays = is_between_views and node in state.view.members and was in _SETTLED
+            if was is not now and not (stays and now in (MemberState.UP, MemberState.JOINING)):
                 self._since[node] = (now, now_ns)
 
     def status(self, state: State, now_ns: int, *, is_asking: bool) -> NodeStatus:
