@@ -124,8 +124,10 @@ class RollingNode(Controller):
         return StepResult(again_s=_STEP_S if self._lease.ident else None)
 
     async def show(self) -> ControllerStatus:
-        """Say so if it is this node's turn."""
-        return ControllerStatus(findings=[] if self._lease.stage is RollStage.SERVING else [self._finding()])
+        """Say what is rolled, and whether it is this node's turn."""
+        lease = self._lease
+        rolls = [{"what": lease.what, "by": lease.by, "groups": list(self._groups())}] if lease.ident else []
+        return ControllerStatus(rolls, [] if lease.stage is RollStage.SERVING else [self._finding()])
 
     # -- what follows from the lease --------------------------------------------------------------------------------
 
