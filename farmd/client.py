@@ -39,6 +39,7 @@ from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
 
 if TYPE_CHECKING:
     from farmd.model.answers import (
+        BusiestClients,
         CatalogueData,
         Counters,
         EventList,
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
         OutputData,
         PlanData,
         SupportFileData,
+        TrafficHistoryData,
     )
     from farmd.model.explanation import Explanation
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
@@ -134,6 +136,14 @@ class Client:
     def counters(self) -> Answer[Counters]:
         """Packets by rule, reason and verdict."""
         return self._call("GET", "/v1/counters", "Counters")
+
+    def traffic_history(self, seconds: int) -> Answer[TrafficHistoryData]:
+        """Each service's traffic on this node in the last `seconds`, which are at most six hours."""
+        return self._call("GET", f"/v1/traffic/history?seconds={seconds}", "TrafficHistory")
+
+    def busiest_clients(self) -> Answer[BusiestClients]:
+        """The clients that send this node the most packets. It samples them for a second."""
+        return self._call("GET", "/v1/traffic/clients", "BusiestClients", extra_s=3)
 
     def events(self, after: int = 0, limit: int = 100, wait_s: float = 0.0) -> Answer[EventList]:
         """Up to `limit` events after id `after`; when there are none, wait up to `wait_s` (60 at most) for one.
@@ -227,6 +237,10 @@ class Client:
     def support(self) -> Answer[SupportFileData]:
         """An archive with the status and logs of all servers. farmd needs some seconds to collect them."""
         return self._call("GET", "/v1/support", "SupportFile")
+
+    def survey_vips(self, vips: Sequence[str], services: Sequence[str] = ()) -> Answer[dict[str, Any]]:
+        """What listens at `vips` on that node, and which `services`, such as `192.0.2.1 80/tcp`, answer it."""
+        return self._call("POST", "/v1/vip-survey", "VipSurvey", {"vips": vips, "services": services}, extra_s=60)
 
     def leave(self, *, force: bool = False, within_s: int = LEAVE_WITHIN_S) -> Answer[Operation]:
         """Let this node leave the farm as planned; connections that have not ended `within_s` are cut.

@@ -280,8 +280,10 @@ def _alerts() -> Iterator[str]:
     )
     rows = []
     for rule in (ROOT / "farmd/metrics/files/farm-alerts.yml").read_text().split("- alert: ")[1:]:
-        said = dict(re.findall(r"\b(for|severity|summary|runbook_url): (.+?)['}]?\n", rule))
-        runbook = _runbook(Path(said["runbook_url"]).stem)
+        said = dict(re.findall(r"\b(for|severity|summary|runbook_url): (.+?)'?\n", rule))
+        said["severity"] = re.split(r"\W", said["severity"])[0]
+        is_by_code = "$labels" in said["runbook_url"]
+        runbook = "That of its [code](findings.md)" if is_by_code else _runbook(Path(said["runbook_url"]).stem)
         rows.append((f"`{rule.split()[0]}`", said["severity"], said.get("for", ""), said["summary"], runbook))
     yield _table(("Alert", "Severity", "After", "Meaning", "Runbook"), rows)
 

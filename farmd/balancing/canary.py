@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from farmd.balancing.outliers import FEW_CLIENTS, PROOF, RELAPSE, find_evidence
-from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
+from farmd.balancing.tallies import Symptom, Votes, pooled, timeless
 from farmd.model.rolling import CanaryData
 from farmd.model.traffic import Outcomes
 
@@ -36,20 +36,15 @@ def judge_canary(own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, li
     """Compare the canary's votes with those of all peers together. Both are by group."""
     found = CanaryData(clients=0, is_conclusive=False, failure="", slowness="")
     for group, votes in own.items():
-        theirs = [peer[group] for peer in peers if group in peer]
-        pooled = [Votes(sum(one[at].bad for one in theirs), sum(one[at].total for one in theirs)) for at in Symptom]
+        theirs = pooled(peer[group] for peer in peers if group in peer)
         found["clients"] += _clients(votes)
-        found["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(pooled) >= FEW_CLIENTS
-        if evidence := find_evidence(_tallies(votes), [_tallies(pooled)], RELAPSE, only_failures=True):
+        found["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(theirs) >= FEW_CLIENTS
+        if evidence := find_evidence(timeless(votes), [timeless(theirs)], RELAPSE, only_failures=True):
             found["failure"] = evidence.text
-        elif evidence := find_evidence(_tallies(votes), [_tallies(pooled)], PROOF):
+        elif evidence := find_evidence(timeless(votes), [timeless(theirs)], PROOF):
             found["slowness"] = evidence.text
     return found
 
 
 def _clients(votes: Sequence[Votes]) -> int:
     return max(one.total for one in votes)
-
-
-def _tallies(votes: Sequence[Votes]) -> Tallies:
-    return tuple((one,) * len(Window) for one in votes)

@@ -16,7 +16,7 @@ from math import inf
 
 from farmd.balancing.outliers import CRITERIA, DOUBT, PROOF, RELAPSE, Evidence, find_evidence
 from farmd.balancing.reports import NodeReport
-from farmd.balancing.tallies import RecentClients, Symptom, Votes, Window
+from farmd.balancing.tallies import RecentClients, Symptom, Tallies, Votes, Window
 from farmd.model.traffic import Outcomes
 
 STEPS = (0, 2, 8, 16, 32, 64, 100)
@@ -230,6 +230,10 @@ class GroupBalancer:
         """Return the report for the peers. `own` is the bitmap of this node's buckets."""
         tallies = self._recent.tallies(own)
         return NodeReport(self._node, now_s, ceiling, self.state.percent, has_sessions, tallies, self.state.symptom)
+
+    def tallies(self, own: int) -> Tallies:
+        """Return how the recent clients in the buckets `own` have fared."""
+        return self._recent.tallies(own)
 
     def decide(self, own: NodeReport, peers: Sequence[NodeReport]) -> None:
         """Move on to `next_share`."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log
-from statistics import median
 
 from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
 
@@ -93,6 +92,8 @@ def find_evidence(
                 continue
             better = sum(_is_worse(votes, peer[criterion.of_peers], window, certainty) for peer in peers)
             if 2 * better > len(peers):
+                from statistics import median  # Slow to import, and `farmctl status` seldom gets here.
+
                 return Evidence(criterion, votes, median(peer[criterion.symptom][window].fraction for peer in peers))
     return None
 

@@ -6,7 +6,7 @@ Each bucket has one vote, its latest outcome. So one client counts once, however
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -72,6 +72,17 @@ class Votes(NamedTuple):
 Tallies = tuple[tuple[Votes, ...], ...]
 """By `Symptom`, then by `Window`."""
 NO_TALLIES: Tallies = ((Votes(),) * len(Window),) * len(Symptom)
+
+
+def pooled(nodes: Iterable[Sequence[Votes]]) -> list[Votes]:
+    """Add up the votes of several nodes. Each has them by `Symptom`."""
+    each = list(nodes)
+    return [Votes(sum(one[at].bad for one in each), sum(one[at].total for one in each)) for at in Symptom]
+
+
+def timeless(votes: Sequence[Votes]) -> Tallies:
+    """Return tallies that have the same votes in every window."""
+    return tuple((one,) * len(Window) for one in votes)
 
 
 def symptoms_of(sample: GroupSample | None, logged: Outcomes) -> dict[Symptom, Outcomes]:

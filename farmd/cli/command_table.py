@@ -6,6 +6,7 @@ from __future__ import annotations
 TASKS: dict[str, dict[str, str]] = {
     "Every day": {
         "status": "report.status",
+        "top": "top.command",
         "story": "report.story",
         "doctor": "report.doctor",
         "logs": "logs",
@@ -54,6 +55,7 @@ TASKS: dict[str, dict[str, str]] = {
         "explain": "report.explain",
         "trace": "report.trace",
         "counters": "report.counters",
+        "metrics": "cluster.metrics",
         "support": "report.support",
     },
     "Practice": {"lab": "lab", "demo": "demo"},
@@ -69,7 +71,6 @@ OLD_NAMES = {
     "mirror promote": "promote",
     "module output": "logs",
     "module logs": "logs",
-    "module show": "module status",
     "module list": "module status",
     "module state": "module status",
     "module log": "module events",
@@ -82,6 +83,8 @@ ADDED = {"module status": "module.commands:status"}
 
 EXAMPLES = {
     "status": "--wait 60",
+    "top": "--clients",
+    "metrics": "on",
     "story": "last",
     "doctor": "--flood-test",
     "logs": "postgresql --follow",
@@ -126,6 +129,7 @@ EXAMPLES = {
     "support": "",
     "demo": "",
     "module status": "postgresql --node all",
+    "module show": "postgresql",
     "module start": "nginx",
     "module stop": "nginx --node node2",
     "module restart": "nginx",
@@ -154,6 +158,7 @@ EXAMPLES = {
     "sync discard": "--node node2",
     "import keepalived": "node1=/etc/keepalived/keepalived.conf node2=node2/keepalived.conf",
     "import take-over": "from-keepalived",
+    "import rehearse": "from-keepalived",
     "mirror keygen": "db --out keys",
     "mirror create": "db --directory /srv/db --node 1 --listen 192.0.2.1:7800 --peer 192.0.2.2:7800 --keys keys",
     "mirror start": "db",

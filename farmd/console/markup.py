@@ -75,8 +75,11 @@ def manual_page(topic: str) -> ManualPage:
             if token.type == "link_open":
                 token.attrs["href"] = href = _href(page, str(token.attrs["href"]))
                 is_dead = not href
-            if token.type == "image" or (is_dead and token.type in ("link_open", "link_close")):
-                token.type = "text"  # Only the manual's pages are shipped.
+            if token.type == "image" and str(token.attrs["src"]).endswith(".svg"):
+                token.type = "html_inline"
+                token.content = (page.parent / str(token.attrs["src"])).read_text(encoding="utf-8")
+            elif token.type == "image" or (is_dead and token.type in ("link_open", "link_close")):
+                token.type = "text"  # Only pages and diagrams are shipped.
     html = parser.renderer.render(blocks, parser.options, {})
     return ManualPage(title_of(page), html.replace("<pre>", '<pre class="text" tabindex="0">'))
 

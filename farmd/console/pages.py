@@ -15,7 +15,7 @@ from farmd.base.phrases import with_node_name
 from farmd.console.commands import CommandQuestion, is_stopped, question, with_prediction
 from farmd.console.seen import Seen
 from farmd.console.texts import say
-from farmd.console.views import add, overview
+from farmd.console.views import add, overview, traffic
 from farmd.console.views import events as eventlist
 from farmd.console.views import node as nodepage
 from farmd.console.views import service as servicepage
@@ -37,6 +37,7 @@ from farmd.findings.catalogue.console import (
 from farmd.model.answers import PlanData
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import StoryData
+from farmd.traffic.history import ALL_SERVICES
 
 _LATEST, _LATEST_LINES = 5, 20
 _OUTPUT_BYTES = 32768
@@ -83,7 +84,8 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "latest": eventlist.latest(seen, _LATEST),
         "problems": overview.other_problems(seen),
         "idle_vips": overview.idle_vips(seen),
-        **await _chart(visit, seen, wanted, say("chart.traffic"), [one["name"] for one in seen.nodes], seen.stories),
+        "traffic": traffic.by_service(seen, await poller.history(visit, seen, traffic.SPARK_S)),
+        **await _chart(poller, visit, seen, wanted, [one["name"] for one in seen.nodes], seen.stories),
     }
     return Page("overview.html", seen.farm, seen, values=values, answers=answers)
 
@@ -101,7 +103,7 @@ async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page
         "contact": nodepage.contact(seen, member),
         "facts": nodepage.facts(seen, member),
         "role": nodepage.role(seen, member),
-        **await _chart(visit, seen, wanted, say("chart.connections"), [member["name"]], seen.stories),
+        **await _chart(poller, visit, seen, wanted, [member["name"]], seen.stories),
     }
     return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=answers)
 
@@ -122,7 +124,8 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     values: dict[str, Any] = {
         "service": one,
         "rows": rows,
-        **await _chart(visit, seen, wanted, say("chart.share"), nodes, stories, name),
+        "traffic": traffic.by_node(seen, one, await poller.history(visit, seen, traffic.SPARK_S)),
+        **await _chart(poller, visit, seen, wanted, nodes, stories, name),
         "pair": None if replicas is None else servicepage.halves(seen, one, replicas),
         "data": [] if replicas is None else servicepage.data_facts(seen, one, replicas),
         "rules": rules,
@@ -158,26 +161,34 @@ async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pa
 
 
 async def _chart(
+    poller: ClusterPoller,
     visit: Visit,
     seen: Seen,
     wanted: PageAddress,
-    title: str,
     nodes: Sequence[str],
     stories: Sequence[StoryData],
-    group: str = "",
+    group: str = ALL_SERVICES,
 ) -> dict[str, Any]:
-    """The values for a page's chart: the nodes' connections, or their percent of a `group`'s clients.
+    """The values for a page's chart, of one `group` or of all. `?show=` chooses the measure, and `?span=` the time.
 
-    The page's `?span=long` chooses the time. A server that is in no farm has no chart.
+    Open connections and assigned shares come from the heartbeats, so they are known also where no traffic is measured.
     """
     span = wanted.query["span"] if wanted.query.get("span") in SPANS_S else "short"
-    points = _CHART_POINTS if len(seen.nodes) <= MOST_LINES else _CHART_POINTS // 3
-    asked = urlencode({"seconds": SPANS_S[span], "points": points} | ({"group": group} if group else {}))
+    is_measured = any(row.traffic for name, row in seen.rows.items() if group in (name, ALL_SERVICES))
+    measures = [*(traffic.MEASURES if is_measured else ()), "share" if group else "connections"]
+    measure = wanted.query["show"] if wanted.query.get("show") in measures else measures[0]
     history = NodeHistory(SPANS_S[span])
-    with suppress(FarmError):
-        series = (await visit.get(f"/v1/history?{asked}")).data
-        history = NodeHistory(SPANS_S[span], series["step_seconds"], series["points"])
-    return {"span": span, "chart": chart(title, history, nodes, seen.at, stories, unit=" %" if group else "")}
+    if measure in traffic.MEASURES:
+        known = await poller.history(visit, seen, SPANS_S[span], group)
+        history = traffic.chart_history(known.of(group), measure, SPANS_S[span])
+    else:
+        points = _CHART_POINTS if len(seen.nodes) <= MOST_LINES else _CHART_POINTS // 3
+        asked = urlencode({"seconds": SPANS_S[span], "points": points} | ({"group": group} if group else {}))
+        with suppress(FarmError):
+            series = (await visit.get(f"/v1/history?{asked}")).data
+            history = NodeHistory(SPANS_S[span], series["step_seconds"], series["points"])
+    drawn = chart(say(f"chart.{measure}"), history, nodes, seen.at, stories, unit=" %" if measure == "share" else "")
+    return {"span": span, "measure": measure, "measures": measures, "chart": drawn}
 
 
 async def events(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:

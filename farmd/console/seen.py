@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from urllib.parse import quote
 
+from farmd.findings.causes import Impact, RootCause, root_causes
+from farmd.findings.service_table import ServiceRow, service_table
 from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.model.answers import (
     EventData,
@@ -55,6 +57,16 @@ class Seen:
     def health(self) -> HealthVerdict:
         """The verdict on the cluster and its services."""
         return verdict(self.status, self.others)
+
+    @cached_property
+    def causes(self) -> list[RootCause]:
+        """What is behind the problems, the gravest first."""
+        return root_causes(self.health)
+
+    @cached_property
+    def rows(self) -> dict[str, ServiceRow]:
+        """Each service's traffic and nodes, by its name."""
+        return {one.name: one for one in service_table(self.health, self.causes)}
 
     @property
     def farm(self) -> str:
@@ -163,8 +175,10 @@ class Seen:
         return problem.get("node") in {member["name"] for member in self.lost}
 
     def problems(self) -> list[tuple[str, ProblemData]]:
-        """Everything that is wrong, errors first, each once, with the first node that says so."""
-        return [(one["reported_by"][0] or self.asked, one) for one in self.health.problems]
+        """Everything that is wrong, each once, with the first node that says so. Causes come first, then errors."""
+        faults = [one.problem for one in self.causes if one.impact in (Impact.DOWN, Impact.AT_RISK)]
+        problems = sorted(self.health.problems, key=lambda one: faults.index(one) if one in faults else len(faults))
+        return [(one["reported_by"][0] or self.asked, one) for one in problems]
 
 
 def share(member: MemberData, group: str) -> GroupShare | None:

@@ -10,8 +10,9 @@ import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from math import inf
 from typing import Any, Protocol
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlencode
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
@@ -24,6 +25,7 @@ from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UP
 from farmd.findings.verdict import nodes_to_ask
 from farmd.model.answers import EventData
 from farmd.model.callers import AccessRole
+from farmd.traffic.history import STEPS_S, ClusterHistory
 
 COOKIE = "__Host-farmd"
 _POLL_S = 0.4
@@ -199,6 +201,7 @@ class ClusterPoller:
         self._one_at_a_time = asyncio.Lock()
         self._last: Seen | None = None
         self._at_s = 0.0
+        self._histories: dict[str, tuple[float, ClusterHistory]] = {}
 
     async def poll(self, visit: Visit) -> Seen:
         """The cluster as it is now. Raises FarmError if this server's farmd does not answer."""
@@ -207,6 +210,22 @@ class ClusterPoller:
                 self._last = await _poll(visit)
                 self._at_s = time.monotonic()
             return self._last
+
+    async def history(self, visit: Visit, seen: Seen, seconds: int, service: str | None = None) -> ClusterHistory:
+        """The traffic of one service or of each, on all nodes. They are asked again when they have a new point."""
+        query = urlencode({"seconds": seconds} | ({} if service is None else {"service": service}))
+        at_s, history = self._histories.get(query) or (-inf, ClusterHistory())
+        now_s = time.monotonic()
+
+        async def ask_node(name: str) -> None:
+            with suppress(FarmError):
+                answer = await visit.get(f"{seen.api(name)}/traffic/history?{query}", within_s=_OTHERS_S)
+                history.note(name, answer.data, now_s)
+
+        if now_s - at_s >= STEPS_S[0]:
+            self._histories[query] = (now_s, history)
+            await asyncio.gather(*(ask_node(name) for name, one in seen.health.statuses.items() if "traffic" in one))
+        return history
 
 
 async def with_old_events(seen: Seen, visit: Visit) -> Seen:

@@ -61,6 +61,7 @@ from farmd.model.answers import (
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import MemberChange, MemberState, Role
 from farmd.model.question import Question
+from farmd.traffic.ledger import TrafficLedger
 
 _LEAST_BYTES = 16 << 20
 """With less free space than this, `status` warns that the disk is full."""
@@ -82,6 +83,7 @@ class DaemonBackend(ServerBackend):
         nodes: ClusterNodes,
         check_modules: Callable[[], Awaitable[None]] | None = None,
         balancing: LoadBalancing | None = None,
+        ledger: TrafficLedger | None = None,
     ) -> None:
         """`check_modules` raises Refused if this node's modules must not move."""
         super().__init__(daemon)
@@ -95,6 +97,7 @@ class DaemonBackend(ServerBackend):
         self.departure = departure
         self._check_modules = check_modules
         self._balancing = balancing
+        self._ledger = ledger
 
     async def status(self) -> FarmStatus:
         """The farm as this node sees it."""
@@ -116,6 +119,7 @@ class DaemonBackend(ServerBackend):
                 if packets
             ],
             traffic=[] if self._filter is None else self._traffic(names),
+            services=[] if self._ledger is None else self._ledger.totals(),
         )
 
     def _traffic(self, names: Mapping[int, str]) -> list[TrafficData]:

@@ -42,8 +42,11 @@ from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
+from farmd.daemon.network.owner_routes import OwnerRoutes
+from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
 from farmd.daemon.network.setup import write_ahead
+from farmd.daemon.network.traffic import TrafficMonitor
 from farmd.daemon.policy.health import ModuleHere
 from farmd.daemon.runtime.configs import LocalConfigs
 from farmd.daemon.runtime.context import DaemonLifetime, Ending
@@ -54,6 +57,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.filter.lone_fence import LoneFence
+from farmd.findings.finding import Finding
 from farmd.host.frames import reach
 from farmd.host.net import listeners
 from farmd.host.vips.early_bind import end_early_bind
@@ -107,8 +111,11 @@ class LocalFarm:
         self._census = SocketCensus(config, self._hash_key, engine, emit)
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         balancing = None
+        ledger = None
         if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, engine, self._eligibility, self._weights, emit))
+            daemon.add(traffic := TrafficMonitor(config, balancing))
+            ledger = traffic.ledger
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None
@@ -146,7 +153,16 @@ class LocalFarm:
         self._ports = MonitoringPorts(config, self._checks, emit)
         daemon.add(self._ports)
         self.backend = DaemonBackend(
-            daemon, configs, config, engine, filter_, departure, nodes, self._modules.refuse_data_loss, balancing
+            daemon,
+            configs,
+            config,
+            engine,
+            filter_,
+            departure,
+            nodes,
+            self._modules.refuse_data_loss,
+            balancing,
+            ledger,
         )
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
@@ -169,14 +185,22 @@ class LocalFarm:
         daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
         daemon.add(InterfaceFollower(self._configs.current.config, config.interfaces, daemon.start_again, daemon.emit))
         daemon.add(self._census)
-        probes = ServiceProbes(config, self._hash_key, engine, self._interfaces, self._served, daemon.emit)
+        probes = ServiceProbes(
+            config, self._hash_key, engine, self._interfaces, self._served, self._note_cut_off, daemon.emit
+        )
         if self._filter is not None:
             daemon.add(probes)
+            if config.floating_vips:
+                daemon.add(VipReminders(config, engine, self._interfaces))
+        daemon.add(OwnerRoutes(config, engine, daemon.emit))
         daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed))
         if config.bgp:
             daemon.add(BgpAnnouncer(config, engine, self._served, daemon.emit))
             daemon.add(BgpMonitor(config, daemon.emit))
         return host
+
+    def _note_cut_off(self, causes: Mapping[str, Finding]) -> None:
+        self._modules.note_cut_off(causes)
 
     def _interfaces(self) -> Sequence[InterfaceFacts]:
         """The interfaces as they are now: one may get another MAC address, or be made again."""

@@ -11,7 +11,7 @@ from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, open_pin
 from farmd.filter.waiting import newest
 from farmd.model.buckets import BITMAP_BYTES
-from farmd.model.traffic import DEADLINES_MS, GroupSample, Outcomes, RuleTraffic
+from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes, RuleTraffic
 
 
 class TrafficMeter:
@@ -27,6 +27,7 @@ class TrafficMeter:
         self._groups = ffi.new("uint8_t[]", lib.FARM_GROUPS)
         self._bitmaps = ffi.new("uint8_t[]", lib.FARM_OUTCOMES * BITMAP_BYTES)
         self._cpus = int(lib.libbpf_num_possible_cpus())
+        self._last: dict[int, tuple[bytes, RuleTraffic]] = {}
 
     def sample(self, groups: Collection[int]) -> dict[int, GroupSample]:
         """Return what the clients of these groups have got since the previous sample, whichever process took it.
@@ -68,8 +69,11 @@ class TrafficMeter:
 
     def _total(self, rule: int, waiting: int) -> RuleTraffic:
         by_cpu = self._traffic.read(rule, ffi.sizeof("struct farm_traffic") * self._cpus)
+        read, traffic = self._last.get(rule, (b"", NO_TRAFFIC))
+        if read == by_cpu and traffic.waiting == waiting:  # Most rules are idle most of the time.
+            return traffic
         total = lib.farm_meter_sum(by_cpu, self._cpus)
-        return RuleTraffic(
+        traffic = RuleTraffic(
             connections=total.connections,
             bytes_in=total.bytes_in,
             bytes_out=total.bytes_out,
@@ -79,3 +83,5 @@ class TrafficMeter:
             answers=tuple(total.answers),
             waited_us=total.waited_us,
         )
+        self._last[rule] = (by_cpu, traffic)
+        return traffic

@@ -11,6 +11,7 @@ import fcntl
 import os
 import struct
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
@@ -25,6 +26,8 @@ HEAD_BYTES = int(lib.FARM_SAMPLE_HEAD)
 """So many bytes of each frame are shown."""
 _WATCH_NS = 2_000_000_000
 """How long the filter goes on reporting after the last `read`."""
+_LOCK_S = 1.5
+"""farmd holds the tap for a second when somebody asks for the busiest clients."""
 _WINDOWS_PER_S = 10
 _LEAST_BURST = 20
 """In one window: a whole short connection, even at a low rate."""
@@ -81,11 +84,11 @@ class Tap:
         except OSError as error:
             raise NO_FILTER_PINNED.error(pin_dir=pin_dir) from error
         try:
-            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
+            _lock(self._lock)
+            self._open()
+        except BaseException:
             os.close(self._lock)
-            raise TRACE_RUNNING.error() from error
-        self._open()
+            raise
 
     def read(self, timeout_ms: int) -> list[Sample]:
         """The samples that have come, after waiting for the first."""
@@ -148,6 +151,15 @@ class Tap:
 
 
 _SUPPRESSED_AT = int(ffi.offsetof("struct farm_watch", "suppressed"))
+
+
+def _lock(folder: int) -> None:
+    deadline_s = time.monotonic() + _LOCK_S
+    while time.monotonic() < deadline_s:
+        with suppress(BlockingIOError):
+            return fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        time.sleep(0.05)
+    raise TRACE_RUNNING.error()
 
 
 def _decode(raw: bytes, at: int) -> Sample:

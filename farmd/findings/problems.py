@@ -9,9 +9,16 @@ from typing import TYPE_CHECKING
 from farmd.base.phrases import some_of, with_node_name
 from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS
 from farmd.findings.catalogue.health import NODE_UNAVAILABLE, SERVICE_STOPPED
+from farmd.findings.catalogue.members import NO_LEASE
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
-from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
+from farmd.findings.catalogue.traffic import (
+    NO_LISTENER,
+    NO_LISTENER_ANYWHERE,
+    PEER_CANNOT_SERVE,
+    ROLL_ELSEWHERE,
+    ROLL_UNDER_WAY,
+)
 from farmd.findings.finding import Severity
 from farmd.findings.serving import Serving
 
@@ -22,6 +29,7 @@ if TYPE_CHECKING:
 def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Serving] = ()) -> list[ProblemData]:
     """Return the problems of all nodes, errors first. Those that differ only in their server stand once."""
     reports = [(node, one) for node, status in statuses.items() for one in _problems_of(status)]
+    reports += _assumed_turns(statuses)
     problems = [one for _, one in reports]
     reports = [(node, one) for node, one in reports if not (PEER_CANNOT_SERVE.matches(one) and ejection(one, problems))]
     reports = [(node, one) for node, one in reports if not is_planned(one, problems, node)]
@@ -59,6 +67,29 @@ def has_turn(node: str, group: str, problems: Sequence[ProblemData]) -> bool:
     """Return whether a rolling operation keeps the clients of `group` away from `node`."""
     turns = (one["values"] for one in problems if ROLL_UNDER_WAY.matches(one))
     return any(turn["server"] == node and group in turn["groups"] for turn in turns)
+
+
+def subjects(problem: ProblemData, reporter: str) -> list[str]:
+    """Return the nodes on which something is wrong. A problem that names none is about the node that reports it."""
+    values = problem.get("values", {})
+    named = problem.get("node") or values.get("server") or values.get("peer") or values.get("away")
+    if named is None or NO_LEASE.matches(problem):
+        return [reporter]
+    return named if isinstance(named, list) else [named]
+
+
+def _assumed_turns(statuses: Mapping[str, FarmStatus]) -> Iterator[tuple[str, ProblemData]]:
+    """Yield the turn of a node that was not asked: it is the only one without clients during a rolling operation."""
+    for node, status in statuses.items():
+        for roll in status.get("rolling", ()):
+            away = {
+                member["name"]
+                for member in status["members"]
+                for share in member["groups"]
+                if share["group"] in roll["groups"] and "hindrance" in share and not share["effective_weight"]
+            }
+            if len(away) == 1 and away.isdisjoint(statuses):
+                yield node, ROLL_ELSEWHERE(**roll, server=away.pop()).as_problem()
 
 
 def _behind_outage(service: Serving, reports: list[tuple[str, ProblemData]]) -> Iterator[tuple[str, ProblemData]]:
@@ -109,4 +140,5 @@ def _as_one(reports: list[tuple[str, str, ProblemData]], node_count: int) -> Pro
     says_where = SPLIT_BRAIN.matches(problem) or (nodes[0] in step and "module" not in problem)
     if len(nodes) == 1 < node_count and step and not says_where:
         step = f"On {nodes[0]}: {step}"
-    return problem | {"text": text, "next_step": step, "reported_by": nodes}
+    about = sorted({subject for node, _, one in reports for subject in subjects(one, node)})
+    return problem | {"text": text, "next_step": step, "reported_by": nodes, "about": about}

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from farmd.findings.catalogue.network import VIP_CLAIMED
+from farmd.findings.clients import ServiceClients
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.unavailability import Unavailability
 
@@ -36,6 +37,8 @@ class Serving:
     """By node, as `modules`."""
     dead_ports: Sequence[str] = ()
     """The ports at which no node answers, if others work."""
+    client_problems: Sequence[ProblemData] = ()
+    """What only the traffic of several nodes shows."""
 
 
 def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Serving]:
@@ -69,6 +72,11 @@ def _of_group(
     pair = view.get("pairs", {}).get(name)
     members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
     running = [one for one in members if _runs(name, one, view, statuses.get(one["name"]))]
+    clients = ServiceClients(name, statuses)
+    if not running and clients.are_served:
+        running = [one for one in members if _is_last_resort(name, one, modules.get(one["name"]))]
+    elif clients.all_fail and all("traffic" in statuses.get(one["name"], ()) for one in running):
+        running = []
     rules = [rule for rule in view["rules"] if rule["group"] == name]
     dead = [rule for rule in rules if not any(_answers(rule, one, view, statuses.get(one["name"])) for one in running)]
     is_wanted = not modules or any(one["wanted"] or one["trouble"] for one in modules.values())
@@ -80,6 +88,7 @@ def _of_group(
         modules=modules,
         replicas=replicas,
         dead_ports=[] if dead == rules else list(dict.fromkeys(f"{one['ports']}/{one['protocol']}" for one in dead)),
+        client_problems=list(clients.problems()),
     )
 
 
@@ -102,6 +111,13 @@ def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | Non
         if module["name"] == name:
             return module["state"] in ("UP", "PRIM", "ALONE") and (module["serving"] or module["readiness"] == "Ready")
     return bool(share)
+
+
+def _is_last_resort(name: str, member: MemberData, module: ModuleData | None) -> bool:
+    """Return whether a node is not healthy, but keeps its clients because no other node is."""
+    shares = (one for one in member["groups"] if one["group"] == name and one["buckets"])
+    runs = member["state"] in _IN_VIEW and (module is None or module["state"] == "UP")
+    return runs and any(one.get("hindrance") == Unavailability.NOT_WELL.word for one in shares)
 
 
 def _answers(rule: RuleData, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:

@@ -90,6 +90,13 @@ class HealthVerdict:
     """Those of all nodes, errors first."""
     needed_voters: Sequence[str] = ()
     """The members whose failure would stop all nodes."""
+    statuses: Mapping[str, FarmStatus] = field(default_factory=dict, compare=False)
+    """What it was made from, by node."""
+
+    @property
+    def view(self) -> FarmStatus:
+        """The status whose members and shares count."""
+        return max(self.statuses.values(), key=_authority)
 
     def of(self, name: str) -> ServiceVerdict:
         """Return the verdict on a service. One that no node knows is down."""
@@ -153,7 +160,7 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     statuses = {next((one["name"] for one in status["members"] if one["self"]), ""): status}
     if is_explained(status):
         problems = merged_problems(statuses)
-        return HealthVerdict(problems, problems[0]["next_step"], problems=problems)
+        return HealthVerdict(problems, problems[0]["next_step"], problems=problems, statuses=statuses)
     statuses |= {node: one for node, one in (others or {}).items() if not isinstance(one, str) and one["farm"]}
     statuses = dict(sorted(statuses.items()))
     view = max(statuses.values(), key=_authority)
@@ -162,6 +169,8 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     unserved = [one for one in found if not one.nodes and view["lease"]["valid"]]
     is_complete = statuses.keys() >= set(nodes_to_ask(view))  # Else the word of its peers must stand for a node.
     problems = merged_problems(statuses, unserved if is_complete else ())
+    problems += (one for service in found for one in service.client_problems)
+    problems.sort(key=lambda one: one["severity"] != Severity.ERROR)
     errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
     outages = [ejection(one, problems) or one for one in _of_all(statuses, _outages) if not is_planned(one, problems)]
     risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
@@ -179,7 +188,8 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
         said = {one["module"] for one in reasons}
         rest = [one for one in rest if not (NODE_UNAVAILABLE.matches(one) and one["module"] in said)]
     reasons += rest
-    return HealthVerdict(reasons, _remedy(reasons[0], problems) if reasons else "", services, problems, voters)
+    remedy = _remedy(reasons[0], problems) if reasons else ""
+    return HealthVerdict(reasons, remedy, services, problems, voters, statuses)
 
 
 def _authority(status: FarmStatus) -> tuple[bool, int, bool]:

@@ -49,11 +49,38 @@ _SPECS = (
         ("service", "state"),
         "1 for the cluster's verdict on a service (served, at-risk, down or stopped), 0 for the others.",
     ),
+    _gauge(
+        "farm_service_survives_failure",
+        ("service",),
+        "1 if a service is served, and would go on by itself whichever one node failed.",
+    ),
+    _gauge(
+        "farm_cause",
+        ("impact", "code", "member", "service", "runbook"),
+        "1 for each cause behind the cluster's problems, as `farmctl top` lists them. Consequences are left out.",
+    ),
+    _gauge(
+        "farm_verdict_sources",
+        (),
+        "The members with a quorum on whose statuses this node's verdict rests. Believe the node with the most.",
+    ),
     _gauge("farm_problems", ("severity",), "Problems that this node reports."),
     _gauge(
         "farm_problem",
         ("code", "severity"),
         "The problems of this node with each code. `farmctl help CODE` explains one.",
+    ),
+    # The traffic of each service on this node, since farmd was started.
+    _counter("farm_service_connections_total", ("service",), "TCP connections that this node has accepted."),
+    _counter("farm_service_received_bytes_total", ("service",), "TCP and UDP data from clients, without headers."),
+    _counter("farm_service_sent_bytes_total", ("service",), "TCP and UDP data to clients, without headers."),
+    _counter("farm_service_errors_total", ("service",), "Answers with a status of 5xx, in plain HTTP/1 or by a log."),
+    _counter("farm_service_resets_total", ("service",), "TCP resets that this node has sent to clients."),
+    _gauge("farm_service_waiting_requests", ("service",), "Requests that have no answer yet."),
+    _histogram(
+        "farm_service_response_duration_seconds",
+        ("service",),
+        "Time from a client's TCP data to the first data back. Its count is the answered requests.",
     ),
     # The filter.
     _gauge("farm_filter_attached", ("interface", "mode"), "1 for the mode in which the filter is attached."),
@@ -111,6 +138,15 @@ _SPECS = (
     _counter("farm_mirror_stalls_total", (), "How often writes waited long for another server's disk."),
     _counter("farm_mirror_agents_lost_total", (), "How often a mirror's agent ended without a command."),
     _counter("farm_engine_starts_total", (), "How often farmd started an engine."),
+    _counter("farm_engines_lost_total", (), "How often this node's engine ended without a command."),
+    _counter(
+        "farm_module_takeovers_total", (), "How often a single instance or a mirror's primary moved to this node."
+    ),
+    _counter(
+        "farm_deployments_total",
+        ("kind",),
+        "Versions of shared paths that this node has published (files), and its turns in rolling operations (roll).",
+    ),
     _counter("farm_requests_total", ("outcome",), "Drain, ready and weight requests, by what became of them."),
     _counter("farm_config_reloads_total", ("outcome",), "Reloads of farm.toml, by what became of them."),
     # The engine, since it was started.

@@ -9,22 +9,28 @@ from __future__ import annotations
 
 import platform
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import cache
+from itertools import accumulate
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
 from farmd import __version__
-from farmd.findings.verdict import ServiceState, verdict
+from farmd.base.manual import manual, topics
+from farmd.base.phrases import some_of
+from farmd.findings.causes import Impact, RootCause, root_causes
+from farmd.findings.verdict import HealthVerdict, ServiceState, verdict
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, Durations, Totals
-from farmd.model.answers import Counters, FarmStatus, MemberData
+from farmd.model.answers import Counters, FarmStatus, MemberData, ServiceTrafficData
 from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType, MirrorEventType
+from farmd.model.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.nodes import MemberState, Role
 from farmd.model.resources import ResourceState
 from farmd.model.sync import FIT_STATES
+from farmd.model.traffic import WAITS_MS
 
 PHASES = ("serving", "waiting", "joining", "leaving", "closed")
 ATTACH_MODES = ("native", "tc", "generic")
@@ -73,6 +79,11 @@ class Scrape:
     readings: tuple[Reading, ...] = ()
     others: Mapping[str, FarmStatus | str] | None = None
 
+    @property
+    def traffic(self) -> Sequence[ServiceTrafficData]:
+        """The totals of each service."""
+        return self.counters.get("services", ()) if self.counters else ()
+
 
 def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
     """Every metric that `snapshot` knows something about."""
@@ -87,7 +98,13 @@ def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
             found[name].add_metric((*common, *labels), value)
     yield from (one for one in found.values() if one.samples)
     if snapshot.totals is not None:
-        yield _failovers(snapshot.totals.failovers, common)
+        yield _histogram("farm_failover_duration_seconds", common, BOUNDS_MS, snapshot.totals.failovers)
+    if snapshot.traffic:
+        responses = {
+            one["service"]: Durations(tuple(one["answers_by_time"]), round(1e9 * one["response_seconds"]))
+            for one in snapshot.traffic
+        }
+        yield _histogram("farm_service_response_duration_seconds", common, WAITS_MS, responses)
 
 
 def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
@@ -98,18 +115,54 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
         yield "farm_collector_success", (reading.collector,), reading.success
         yield "farm_collector_duration_seconds", (reading.collector,), reading.seconds
     if status is not None:
-        health = verdict(status, snapshot.others)
-        yield "farm_healthy", (), health.is_healthy
-        for service in health.services:
-            yield from _one_of("farm_service_state", (service.name,), ServiceState, service.state)
+        yield from _verdict(verdict(status, snapshot.others))
         yield from _node(status, facts.role)
         for member in status["members"]:
             yield from _member(member)
         yield from _applications(status)
     for one in snapshot.counters["counters"] if snapshot.counters else ():
         yield "farm_filter_packets_total", (one["rule"] or "", one["verdict"], one["reason"]), one["packets"]
+    for service in snapshot.traffic:
+        yield from _traffic(service)
     if snapshot.totals is not None:
         yield from _happened(Counter(snapshot.totals.counts))
+
+
+def _verdict(health: HealthVerdict) -> Samples:
+    yield "farm_healthy", (), health.is_healthy
+    sources = sum(one["phase"] == "serving" for one in health.statuses.values())
+    yield "farm_verdict_sources", (), sources if health.view["lease"]["valid"] else 0
+    for service in health.services:
+        yield from _one_of("farm_service_state", (service.name,), ServiceState, service.state)
+        if service.state is not ServiceState.STOPPED:
+            survives = bool(service.nodes) and all(fate.goes_on for fate in service.if_fails.values())
+            yield "farm_service_survives_failure", (service.name,), survives and not health.needed_voters
+    causes = {labels for cause in root_causes(health) for labels in _cause_labels(cause)}
+    yield from (("farm_cause", labels, 1) for labels in sorted(causes))
+
+
+def _cause_labels(cause: RootCause) -> Iterator[tuple[str, ...]]:
+    """Yield the labels of a cause. Each service that is down has a series, so that no outage hides another."""
+    is_by_service = cause.impact is Impact.DOWN or len(cause.services) == 1
+    runbook = _pages().get(cause.problem.get("runbook", ""), "reference/findings")
+    for service in cause.services if is_by_service else ("",):
+        yield cause.impact, cause.code, some_of(cause.nodes), service, runbook
+
+
+@cache
+def _pages() -> dict[str, str]:
+    """Return the paths of the manual's pages without suffix, by topic."""
+    return {topic: str(page.relative_to(manual()).with_suffix("")) for topic, page in topics(manual()).items()}
+
+
+def _traffic(total: ServiceTrafficData) -> Samples:
+    labels = (total["service"],)
+    yield "farm_service_connections_total", labels, total["connections"]
+    yield "farm_service_received_bytes_total", labels, total["bytes_in"]
+    yield "farm_service_sent_bytes_total", labels, total["bytes_out"]
+    yield "farm_service_errors_total", labels, total["errors"]
+    yield "farm_service_resets_total", labels, total["resets"]
+    yield "farm_service_waiting_requests", labels, total["waiting"]
 
 
 def _does_its_part(status: FarmStatus, role: Role) -> bool:
@@ -192,19 +245,23 @@ def _happened(counts: Counter[str]) -> Samples:
     yield "farm_mirror_stalls_total", (), counts[MirrorEventType.PEER_SLOW]
     yield "farm_mirror_agents_lost_total", (), counts[MirrorEventType.PROCESS_LOST]
     yield "farm_engine_starts_total", (), counts[EventType.ENGINE_STARTED]
+    yield "farm_engines_lost_total", (), counts[EventType.ENGINE_LOST]
+    yield "farm_module_takeovers_total", (), counts[ModuleEventType.TAKES_OVER]
+    yield "farm_deployments_total", ("files",), counts["sync.published"]
+    yield "farm_deployments_total", ("roll",), counts[ModuleEventType.ROLLED]
     yield "farm_requests_total", ("done",), counts[EventType.REQUEST_DONE]
     yield "farm_requests_total", ("expired",), counts[EventType.REQUEST_EXPIRED]
     for outcome in ("accepted", "rejected"):
         yield "farm_config_reloads_total", (outcome,), counts[f"config.{outcome}"]
 
 
-def _failovers(failovers: Mapping[str, Durations], common: tuple[str, str]) -> Metric:
-    spec = CATALOGUE["farm_failover_duration_seconds"]
+def _histogram(name: str, common: tuple[str, str], bounds_ms: Sequence[int], series: Mapping[str, Durations]) -> Metric:
+    spec = CATALOGUE[name]
     family = HistogramMetricFamily(spec.name, spec.help, labels=(*COMMON_LABELS, *spec.labels))
-    bounds = [*(f"{bound / 1000:g}" for bound in BOUNDS_MS), "+Inf"]
-    for phase, durations in failovers.items():
-        buckets = [(bound, float(sum(durations.counts[: n + 1]))) for n, bound in enumerate(bounds)]
-        family.add_metric((*common, phase), buckets, durations.sum_ns / 1e9)
+    bounds = [*(f"{bound / 1000:g}" for bound in bounds_ms), "+Inf"]
+    for label, durations in series.items():
+        buckets = list(zip(bounds, map(float, accumulate(durations.counts)), strict=True))
+        family.add_metric((*common, label), buckets, durations.sum_ns / 1e9)
     return family
 
 

@@ -136,6 +136,7 @@ class ProblemData(TypedDict):
     is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.
     node: NotRequired[str]  # The member that the problem is about, if that is not the answering node.
     reported_by: NotRequired[list[str]]  # Only in a verdict: the nodes that have it in their status.
+    about: NotRequired[list[str]]  # Only in a verdict: the nodes on which something is wrong.
     order: NotRequired[str]
     """What helps: `resume`, `start`, `ready`, `alone`, `confirm`, `third-vote`, `voters`, `firewall`; or `look`."""
     explains_all: NotRequired[bool]
@@ -281,6 +282,8 @@ class ProbeData(TypedDict):
     rule: str
     outcome: str
     """`answered`, `silent`, `refused` or `wrong-source`."""
+    port: NotRequired[int]
+    """For a VIP with one owner: a port that has answered here before. On a standby, a reset counts as an answer."""
 
 
 class BgpData(TypedDict):
@@ -425,6 +428,62 @@ class PlannedData(TypedDict):
     by: str
 
 
+class ServiceTrafficData(TypedDict):
+    """What the answering node has measured of a service within `seconds`. UDP has only bytes."""
+
+    service: str
+    seconds: float
+    connections: int
+    bytes_in: int
+    bytes_out: int
+    resets: int
+    errors: int
+    """Answers with a status from 500 to 599, in plain HTTP/1 or by an access log."""
+    waiting: int
+    """Requests that have no answer now."""
+    answers_by_time: list[int]
+    """Answers that took up to 1 ms, 1 to 2 ms, 2 to 4 ms and so on. The last count is of those over 8192 ms."""
+    response_seconds: float
+    """The sum over all answers."""
+    clients: NotRequired[dict[str, list[int]]]
+    """Only in a status. By symptom, such as `late_64_ms`: how many recent clients have had it, and of how many."""
+
+
+class TrafficHistoryData(TypedDict):
+    """kind TrafficHistory: the answering node's traffic over time."""
+
+    step_seconds: int
+    services: dict[str, list[list[float] | None]]
+    """Points, oldest first; None where farmd did not run. "" is the sum of all services. Idle ones are left out.
+
+    A point has four rates a second: answers, bytes in both directions, errors, and the sum of the response times.
+    """
+
+
+class BusyClientData(TypedDict):
+    """What one address sends to a service, estimated from a sample of the packets."""
+
+    address: str
+    service: str
+    packets_per_second: float
+    bytes_per_second: float
+    connections_per_second: float
+
+
+class BusiestClients(TypedDict):
+    """kind BusiestClients, the one with the most packets first."""
+
+    clients: list[BusyClientData]
+
+
+class RollingData(TypedDict):
+    """A rolling operation in which the answering node takes part, whichever node's turn it is."""
+
+    what: str
+    by: str
+    groups: list[str]
+
+
 class FarmStatus(TypedDict):
     """kind FarmStatus: the farm as the answering node sees it. On a server in no farm `farm` is empty."""
 
@@ -454,6 +513,9 @@ class FarmStatus(TypedDict):
     """Where the health URLs of the answering node begin; missing if it serves none."""
     services: NotRequired[list[ServiceData]]
     """What clients of each rule find on the answering node."""
+    traffic: NotRequired[list[ServiceTrafficData]]
+    """The last ten seconds of each service that has had traffic here lately. Missing on a node without a filter."""
+    rolling: NotRequired[list[RollingData]]
     balancing: NotRequired[list[BalancingData]]
     weight_limits: NotRequired[list[WeightLimitData]]
     conditions: NotRequired[list[ConditionData]]
@@ -514,6 +576,8 @@ class Counters(TypedDict):
 
     counters: list[CounterData]
     traffic: NotRequired[list[TrafficData]]
+    services: NotRequired[list[ServiceTrafficData]]
+    """Since farmd was started."""
 
 
 class EventData(TypedDict):

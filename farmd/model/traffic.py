@@ -8,11 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.model.rules import Affinity
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ServiceTrafficData
 
 WAITS_MS = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192)
 """The upper bounds of the histogram of response times."""
 DEADLINES_MS = (32, 64, 128, 256, 512, 1024, 2048)
 """The response times by which nodes are compared."""
+WITH_SESSIONS = (Affinity.CLIENT_IP, Affinity.CLIENT_NETWORK)
+"""These keep a client on one node, even on a slow one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +40,42 @@ class RuleTraffic:
     """By response time: one count for each of `WAITS_MS`, and one for all slower answers."""
     waited_us: int = 0
     """The sum of the response times of `answers`."""
+
+    def __add__(self, other: RuleTraffic) -> RuleTraffic:
+        return self._plus(other, 1)
+
+    def __sub__(self, other: RuleTraffic) -> RuleTraffic:
+        return self._plus(other, -1)
+
+    def _plus(self, other: RuleTraffic, sign: int) -> RuleTraffic:
+        return RuleTraffic(
+            self.connections + sign * other.connections,
+            self.bytes_in + sign * other.bytes_in,
+            self.bytes_out + sign * other.bytes_out,
+            self.resets + sign * other.resets,
+            self.errors + sign * other.errors,
+            self.waiting + sign * other.waiting,
+            tuple(own + sign * count for own, count in zip(self.answers, other.answers, strict=True)),
+            self.waited_us + sign * other.waited_us,
+        )
+
+    def as_data(self, service: str, seconds: float) -> ServiceTrafficData:
+        """Return it for the API, as the traffic of a whole service within `seconds`."""
+        return {
+            "service": service,
+            "seconds": round(seconds, 3),
+            "connections": self.connections,
+            "bytes_in": self.bytes_in,
+            "bytes_out": self.bytes_out,
+            "resets": self.resets,
+            "errors": self.errors,
+            "waiting": self.waiting,
+            "answers_by_time": list(self.answers),
+            "response_seconds": self.waited_us / 1e6,
+        }
+
+
+NO_TRAFFIC = RuleTraffic()
 
 
 @dataclass(frozen=True, slots=True)

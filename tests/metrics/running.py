@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real processes for the tests: promtool, exporters, and a Prometheus that scrapes them, all on loopback."""
+"""Real processes for the tests: promtool, exporters, and a Prometheus that scrapes them."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from farmd.lab import netns
 
 FILES = Path(__file__).parents[2] / "farmd" / "metrics" / "files"
 _PATIENCE_S = 30.0
@@ -70,16 +72,24 @@ def scrape(port: int) -> bytes:
 class Prometheus:
     """A running server's HTTP API."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, namespace: str = "") -> None:
         self._base = f"http://127.0.0.1:{port}"
+        self._namespace = namespace
 
     def ready(self) -> bool:
         """Whether it answers queries."""
         try:
-            with urllib.request.urlopen(f"{self._base}/-/ready", timeout=5) as answer:
-                return bool(answer.status == 200)
+            return bool(self._read("/-/ready"))
         except OSError:
             return False
+
+    def since(self, start_s: float, expression: str) -> list[dict[str, Any]]:
+        """The series that `expression` has given since a time."""
+        return self._get("query_range", query=expression, start=str(start_s), end=str(time.time()), step="2")["result"]
+
+    def alerts(self) -> list[dict[str, Any]]:
+        """Those that fire or are pending."""
+        return self._get("alerts")["alerts"]
 
     def query(self, expression: str) -> list[dict[str, Any]]:
         """The samples that `expression` gives now; a failure of the test if Prometheus does not understand it."""
@@ -105,13 +115,17 @@ class Prometheus:
         return sum(target["health"] == "up" for target in self._get("targets")["activeTargets"])
 
     def _get(self, what: str, **parameters: str) -> dict[str, Any]:
-        url = f"{self._base}/api/v1/{what}?{urllib.parse.urlencode(parameters)}"
         try:
-            with urllib.request.urlopen(url, timeout=10) as answer:
-                data: dict[str, Any] = json.load(answer)["data"]
-                return data
+            return json.loads(self._read(f"/api/v1/{what}?{urllib.parse.urlencode(parameters)}"))["data"]
         except urllib.error.HTTPError as error:
             pytest.fail(f"{parameters}: {json.load(error)['error']}")
+
+    def _read(self, path: str) -> bytes:
+        def read() -> bytes:
+            with urllib.request.urlopen(self._base + path, timeout=20) as answer:
+                return answer.read()
+
+        return netns.in_namespace(self._namespace, read) if self._namespace else read()
 
 
 @contextmanager
@@ -124,8 +138,17 @@ def prometheus(folder: Path, exporters: list[int]) -> Iterator[Prometheus]:
             {"job_name": "farm", "static_configs": [{"targets": [f"127.0.0.1:{port}" for port in exporters]}]}
         ],
     }
-    path = folder / "prometheus.yml"  # JSON is YAML.
-    path.write_text(json.dumps(config))
+    with prometheus_with(folder, json.dumps(config), len(exporters)) as server:  # JSON is YAML.
+        yield server
+
+
+@contextmanager
+def prometheus_with(folder: Path, config: str, targets: int, namespace: str = "") -> Iterator[Prometheus]:
+    """A Prometheus with this prometheus.yml, beside which the shipped rules lie."""
+    path = folder / "prometheus.yml"
+    path.write_text(config)
+    for rules in FILES.glob("*.yml"):
+        shutil.copy(rules, folder)
     promtool("check", "config", str(path))
     port = _free_port()
     argv = [
@@ -135,10 +158,10 @@ def prometheus(folder: Path, exporters: list[int]) -> Iterator[Prometheus]:
         f"--web.listen-address=127.0.0.1:{port}",
         "--log.level=warn",
     ]
-    with _running(argv):
-        server = Prometheus(port)
+    with _running(netns.enter(namespace, argv) if namespace else argv):
+        server = Prometheus(port, namespace)
         wait("Prometheus is ready", server.ready)
-        wait("it has scraped every exporter", lambda: server.targets_up() == len(exporters))
+        wait("it has scraped every exporter", lambda: server.targets_up() == targets, 90)
         yield server
 
 

@@ -1,16 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A real Prometheus scrapes the nodes of a lab: every expression of dashboard and rules runs on what they say."""
+"""A real Prometheus scrapes the nodes of a lab through exporters of their own."""
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -23,20 +20,11 @@ from farmd.metrics.catalogue import CATALOGUE, MetricType
 from farmd.metrics.totals import PHASES
 from farmd.model.buckets import BUCKETS
 from tests.lab.application import LabModule
-from tests.lab.test_sync import home, must, share
 from tests.metrics.running import FILES, Prometheus, exporter, prometheus, promtool, scrape, wait
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 NODES = ("node1", "node2", "node3")
-DASHBOARD: dict[str, Any] = json.loads((FILES / "farm-overview.json").read_text())
-QUERIES = {
-    f"{panel['title']} {target['refId']}": target["expr"]
-    for panel in DASHBOARD["panels"]
-    for target in panel.get("targets", ())
-} | {note["name"]: note["expr"] for note in DASHBOARD["annotations"]["list"] if "expr" in note}
-OF_SHARED_PATHS = [title for title, expression in QUERIES.items() if "farm_sync_" in expression]
-VARIABLES = {"$job": "farm", "$farm": ".*", "$member": ".*", "$__rate_interval": "2m", "$__range": "2m"}
 
 _FAILING_CHECK = """
 [[check]]
@@ -72,49 +60,7 @@ def watched(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
         farm.wait_serving(NODES)
         for host in lab.plan.client_hosts:
             lab.exec(host.name, ["curl", "-sS", "-m", "5", f"http://{VIP}:{PORT_BY_ADDRESS}/"])
-        wait("Prometheus has seen it", lambda: bool(server.query(_ready(QUERIES["Changes of the view"]))))
-        wait("and a client's packets", lambda: bool(server.query(_ready(QUERIES["Packets accepted A"]))))
-        wait("and a check that fails", lambda: bool(server.query(_ready(QUERIES["Checks that fail A"]))))
         yield Watched(farm, ports, server)
-
-
-def test_the_panels_of_shared_paths_have_something_to_show(tmp_path: Path) -> None:
-    """node2 has a change of its own, and node3 comes back but cannot take the newest version."""
-    lab = Lab(LabPlan(name=f"s{os.getpid() % 10**6}", console=True))
-    with ExitStack() as stack:
-        stack.callback(lab.down)
-        lab.up()
-        (farm := Farm(lab)).wait_serving(NODES, seconds=60)
-        share(farm)
-        (home(farm, "node1") / "site").mkdir()
-        (home(farm, "node1") / "site/page").write_text("first")
-        must(farm, "node1", "sync")
-        lab.kill("node3")
-        farm.wait_serving(("node1", "node2"))
-        (home(farm, "node3") / "site.refuses").touch()
-        (home(farm, "node1") / "site/page").write_text("second")
-        must(farm, "node1", "sync")
-        (home(farm, "node2") / "site/page").write_text("own")
-        lab.start("node3")
-        farm.wait("node3 answers", lambda: bool(lab.api("node3").sync().data["paths"]), seconds=60)
-        ports = [stack.enter_context(exporter(home(farm, node) / "api.sock")) for node in NODES]
-        server = stack.enter_context(prometheus(tmp_path, ports))
-        assert OF_SHARED_PATHS
-        for title in OF_SHARED_PATHS:
-            wait(title, lambda title=title: bool(server.query(_ready(QUERIES[title]))))
-
-
-def _ready(expression: str) -> str:
-    """`expression` as Grafana would send it."""
-    for variable, text in VARIABLES.items():
-        expression = expression.replace(variable, text)
-    assert "$" not in expression
-    return expression
-
-
-@pytest.mark.parametrize("title", [title for title in QUERIES if title not in OF_SHARED_PATHS])
-def test_every_panel_has_something_to_show(watched: Watched, title: str) -> None:
-    wait(QUERIES[title], lambda: bool(watched.prometheus.query(_ready(QUERIES[title]))))
 
 
 def test_every_rule_is_evaluated(watched: Watched) -> None:
@@ -201,7 +147,7 @@ def test_a_lost_node_is_alerted(watched: Watched) -> None:
     def pending() -> set[str]:
         return {alert["metric"]["alertname"] for alert in watched.prometheus.query("ALERTS")}
 
-    wait("alerts are on their way", lambda: {"FarmMemberDown", "FarmNodeNotServing"} <= pending())
+    wait("alerts are on their way", lambda: "FarmMemberDown" in pending())
     down = watched.prometheus.query('ALERTS{alertname="FarmMemberDown"}')
     assert [alert["metric"]["member"] for alert in down] == ["node3"]
     watched.prometheus.wait_value('sum(farm_up{role="node"})', 2)

@@ -20,7 +20,7 @@ from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConf
 from tests import diagrams
 from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
-COMMON = {"model", "base", "config", "findings"}
+COMMON = {"model", "base", "config", "findings", "traffic"}
 """What every other package may import."""
 _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
@@ -35,11 +35,12 @@ MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
     "model.errors": {"base"},  # Release a8d736c1 had the errors here.
     "base": {"model"},
-    "findings": {"model", "base"},
+    "traffic": {"model"},
+    "findings": {"model", "base", "balancing", "traffic"},
     "config": {"model", "base", "findings"},
     "compat": set(),  # Each file is in the layer of whoever imports it: see `_layer_imports`.
     "client": COMMON,
-    "balancing": COMMON,
+    "balancing": {"model"},
     "filter": COMMON,
     "host": COMMON,
     "cluster.protocol": COMMON,
@@ -72,7 +73,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.runtime": _RUNTIME,
     "daemon.api": _RUNTIME,
     "daemon.changes": _RUNTIME,
-    "daemon.network": _RUNTIME,
+    "daemon.network": _RUNTIME | {"trace"},
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
     "daemon.modules": _BELOW_MODULES,
@@ -84,7 +85,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "trace": COMMON | {"client", "host", "filter"},
     "cli": COMMON
     | {"access", "revisions", "joining", "client", "lab", "doctor", "channel", "mirror.datapath"}
-    | {"host", "install", "operations"},
+    | {"host", "install", "operations", "console"},
 }
 """Which packages a package may import besides itself. `client` is the module that speaks the daemon's API."""
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from farmd.base.phrases import duration
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 
 if TYPE_CHECKING:
-    from farmd.model.answers import TrafficData
+    from farmd.model.answers import ServiceTrafficData, TrafficData
 
 _TRAFFIC = ("CONNECTIONS", "BYTES IN", "BYTES OUT", "RESETS", "ERRORS", "WAITING", "ANSWERS", "MEAN")
 
@@ -22,17 +23,23 @@ def counters(session: Session) -> None:
 
     The second table has each rule's traffic. A request is data from a client, and the next data back is its answer.
     WAITING requests have no answer now. MEAN is the time to the answer. ERRORS are statuses from 500 in plain HTTP.
+    The third table has each service's traffic. Its ERRORS include those that only an access log shows, as under TLS.
     """
     answer = session.client().counters()
     ordered = sorted(answer.data["counters"], key=lambda one: (one["rule"] or "", one["verdict"], one["reason"]))
     rows = [(one["rule"] or "", one["verdict"], one["reason"], str(one["packets"])) for one in ordered]
     shown = table(("RULE", "VERDICT", "REASON", "PACKETS"), rows, right=("PACKETS",))
     if traffic := answer.data.get("traffic"):
-        shown += "\n\n" + table(("RULE", *_TRAFFIC), list(map(_traffic_row, traffic)), right=_TRAFFIC)
+        rules = [_traffic_row(one["rule"], one, one["answers"]) for one in traffic]
+        shown += "\n\n" + table(("RULE", *_TRAFFIC), rules, right=_TRAFFIC)
+    if used := [one for one in answer.data.get("services", ()) if one["bytes_in"] or one["connections"]]:
+        services = [_traffic_row(one["service"], one, sum(one["answers_by_time"])) for one in used]
+        shown += f"\n\nIn the {duration(used[0]['seconds'])} since farmd started, with the errors in access logs:\n"
+        shown += table(("SERVICE", *_TRAFFIC), services, right=_TRAFFIC)
     session.show(answer, shown)
 
 
-def _traffic_row(one: TrafficData) -> tuple[str, ...]:
+def _traffic_row(name: str, one: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:
     counts = (one["connections"], one["bytes_in"], one["bytes_out"], one["resets"], one["errors"], one["waiting"])
-    mean = f"{1000 * one['response_seconds'] / one['answers']:.1f} ms" if one["answers"] else ""
-    return (one["rule"], *map(str, counts), str(one["answers"]), mean)
+    mean = f"{1000 * one['response_seconds'] / answers:.1f} ms" if answers else ""
+    return (name, *map(str, counts), str(answers), mean)

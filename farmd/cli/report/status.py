@@ -17,10 +17,13 @@ from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells,
 from farmd.cli.output import Style, age, note, say, table
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
+from farmd.findings.causes import root_causes
+from farmd.findings.service_table import service_table
 from farmd.findings.verdict import HealthVerdict, is_explained, verdict
 from farmd.model.nodes import Role
 from farmd.operations.pairs import modules_of
 from farmd.operations.progress import Progress, Steps, wait
+from farmd.traffic.rates import TrafficRates, count_text, percent_text, time_text
 
 if TYPE_CHECKING:
     import typer
@@ -46,6 +49,7 @@ STATE_COLOURS = {
 }
 _VERDICT_COLOURS = {"served": "green", "at-risk": "yellow", "down": "red"}
 _SHARE_HEADS = ("WEIGHT", "SHARE")
+_TRAFFIC_HEADS = ("REQ/s", "BYTE/s", "TIME", "ERR")
 _MARKS = {"error": ("!!", "red"), "warning": ("!", "yellow")}
 
 
@@ -81,11 +85,12 @@ def status(
     drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as two
     nodes without a tiebreaker, shows its services as at-risk, but leaves the cluster healthy.
 
-    Each service is served, at-risk, down, or stopped by a person. It is down if no node answers at one of its ports.
+    Each service is served, at-risk, down, or stopped by a person. It is down if no node answers at one of its ports,
+    or if nearly all its clients get errors. Its traffic is the mean of ten seconds; `farmctl top` shows it by node.
 
     Each problem ends with its code in brackets. `farmctl help CODE` explains it.
 
-    SHARE is the part of new clients that a node gets now. It follows WEIGHT, but is 0 if the node is drained, unhealthy
+    SHARE is the part of new clients that is assigned to a node. It follows WEIGHT, but is 0 if it is drained, unhealthy
     or a standby. SINCE is how long the answering node has seen a node in that state. HEARD is the time since a node's
     last heartbeat. FILES is its version of the shared paths; see `farmctl sync status`.
 
@@ -134,7 +139,8 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     blocks = [_headline(answer, style, health), _problems(health.problems, style), unasked]
     blocks += [_services(health, style) if status["farm"] else "", _modules(answer, said or {}, style)]
     if status["farm"] and not is_explained(status):
-        blocks += [_facts(status, now, health), _members(status, now, style), _groups(status), _moved_away(status)]
+        blocks += [_facts(status, now, health), _members(status, now, style, health), _groups(status)]
+        blocks.append(_moved_away(status))
         blocks.append(_lowered_weights({**(said or {}), answer.node: status}))
     if status["rules"]:
         head = ("RULE", "VIP", "PORT", "AFFINITY", "GROUP")
@@ -156,8 +162,22 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
 
 
 def _services(health: HealthVerdict, style: Style) -> str:
-    rows = [(one.name, one.state, some_of(one.nodes) if one.nodes else "", one.code) for one in health.services]
-    return table(("SERVICE", "VERDICT", "ON", "CAUSE"), rows, style=style, colours=_VERDICT_COLOURS) if rows else ""
+    """One line a service, with its traffic if any service has some."""
+    services = service_table(health, root_causes(health))
+    figures = _TRAFFIC_HEADS if any(one.traffic and one.traffic.bytes_per_second for one in services) else ()
+    rows = [
+        (one.name, one.state, some_of(health.of(one.name).nodes), *_traffic(one.traffic)[: len(figures)], one.code)
+        for one in services
+    ]
+    head = ("SERVICE", "VERDICT", "ON", *figures, "CAUSE")
+    return table(head, rows, right=figures, style=style, colours=_VERDICT_COLOURS) if rows else ""
+
+
+def _traffic(rates: TrafficRates | None) -> tuple[str, ...]:
+    if rates is None:
+        return ("",) * len(_TRAFFIC_HEADS)
+    counts = map(count_text, (rates.requests_per_second, rates.bytes_per_second))
+    return *counts, time_text(rates.response_mean_seconds), percent_text(rates.error_ratio)
 
 
 def _lowered_weights(said: Said) -> str:
@@ -255,11 +275,13 @@ def _story(status: FarmStatus, now: str, health: HealthVerdict) -> str:
     return f"{age(stories[-1]['at'], now)} ago: {text} (farmctl story {stories[-1]['id']})"
 
 
-def _members(status: FarmStatus, now: str, style: Style) -> str:
+def _members(status: FarmStatus, now: str, style: Style, health: HealthVerdict) -> str:
     """One line a member. Its weight and share are here if the farm has only one group."""
     single = len(status["groups"]) == 1
     witness = any(member["role"] != Role.NODE for member in status["members"])
     files = {name: number for one in status.get("sync", ()) for name, number in one["nodes"].items()}
+    for name, own in health.statuses.items():  # What a node has heard of the others may be old.
+        files |= {name: one["version"] for one in own.get("sync", ()) if one["paths"]}
     numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS", *(["FILES"] if files else [])]
     head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *numbers, "HEARD"]
     rows = [

@@ -2,7 +2,7 @@
 """The board of the first page: a row for each service, a column for each server, and in each cell a slab. Pure.
 
 A slab is filled (the server `serves`), outlined (it is `ready`), dashed (`busy`), outlined in the colour of warnings
-(it `waits`), hatched (`gone`), or empty: the service is not on that server.
+(it `waits`) or of errors (it `fails`), hatched (`gone`), or empty: the service is not on that server.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from farmd.console.seen import Seen, share
 from farmd.console.texts import count, moment, say
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair
 from farmd.findings.problems import has_turn
+from farmd.findings.service_table import NodeRow, NodeStanding
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
 from farmd.model.nodes import SILENT, MemberState
+from farmd.traffic.rates import percent_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,8 @@ class Slab:
     state: str
     word: str = ""
     note: str = ""
+    is_by_view: bool = False
+    """It says only what share the node has, and not why."""
 
 
 class ServiceKind(StrEnum):
@@ -101,9 +105,24 @@ def _ports(rules: Sequence[RuleData]) -> str:
 def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
     """A slab for each serving member, by name and in their order."""
     cells = {member["name"]: _slab(seen, service, member) for member in seen.nodes}
+    for row in seen.rows[service.name].nodes if service.name in seen.rows else ():
+        if row.node in cells:
+            cells[row.node] = _with_cause(cells[row.node], row)
     if service.name in seen.health.named(ServiceState.DOWN):
-        cells |= {name: Slab("waits", say("state.fails")) for name, one in cells.items() if one.state == "serves"}
+        cells |= {name: Slab("fails", say("state.fails")) for name, one in cells.items() if one.state == "serves"}
     return cells
+
+
+def _with_cause(slab: Slab, row: NodeRow) -> Slab:
+    """Mark the node that a problem is about, unless its slab has the reason already."""
+    share = say("state.assigned", share=percent_text(row.assigned_share, " "))
+    if row.state is NodeStanding.SLOW:
+        return Slab("waits", say("state.slow"), share)
+    if row.state is NodeStanding.BEHIND and slab.state != "busy":
+        return Slab("waits", say("state.behind"), slab.note if slab.state == "waits" else "")
+    if row.state is NodeStanding.FAULTY and slab.is_by_view:
+        return Slab("fails", say("state.faulty") if slab.state == "serves" else slab.word, row.code.replace("-", " "))
+    return slab
 
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
@@ -154,8 +173,8 @@ def _of_share(member: MemberData, group: str) -> Slab:
     if part is None:
         return Slab("")
     if part["buckets"]:
-        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), say("state.clients"))
-    return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "))
+        return Slab("serves", f"{part['share']:.0%}".replace("%", " %"), say("state.clients"), is_by_view=True)
+    return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "), is_by_view=True)
 
 
 def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:

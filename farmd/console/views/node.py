@@ -101,7 +101,8 @@ def _next(seen: Seen, member: MemberData) -> Statement:
         return Statement("next", "", say("nodepage.no_answer", node=name))
     if name == seen.asked and not seen.has_lease(name) and (loss := after_a_loss(seen)) is not None:
         return loss
-    for problem in said["problems"]:
+    about = [one for _, one in seen.problems() if name in one["about"]]
+    for problem in said["problems"] or about:
         if seen.only_says_lost(problem):
             continue  # That is said on the other server's page.
         return to_repair(seen, name, problem, node_href(name))

@@ -12,6 +12,7 @@ from farmd.console.seen import LOST, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.replicas import ReplicaPair, pairs
+from farmd.findings.service_table import NodeStanding
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import SILENT, MemberState, Role
@@ -89,6 +90,8 @@ def _who_serves(seen: Seen) -> Statement:
         return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
     if risky:
         detail += f" {say('overview.risky', names=some(risky))}."
+    if slow := {one.node for row in seen.rows.values() for one in row.nodes if one.state is NodeStanding.SLOW}:
+        return Statement("served", "warn", say("overview.slow", nodes=some(sorted(slow))), detail)
     return Statement("served", "warn" if risky else "good", say("overview.running"), detail)
 
 
@@ -253,6 +256,7 @@ def remedy_link(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
         return say(label), href.format(module=quote(module, safe=""), node=quote(problem.get("node", node), safe=""))
     modules = (one for one in services(seen) if one.kind is ServiceKind.MODULE)
     about = next((one for one in modules if one.name == module), None)
+    node = next(filter(seen.member, problem.get("about", ())), node)
     name, href = (node, node_href(node)) if about is None else (about.title, about.href)
     return say("overview.look_node", node=name), href
 

@@ -13,6 +13,7 @@ from farmd.console.views.board import Service, ServiceKind, Slab, Statement, sla
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
+from farmd.findings.serving import is_about_rule
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
@@ -81,7 +82,9 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
             detail = say("module.by_hand")
         return Statement("next", "", say("nodepage.switch_on", node=replicas.silent), detail)
     for node, problem in urgent(seen):
-        if problem.get("module") == service.name:
+        if problem.get("module") == service.name or any(
+            is_about_rule(problem, one) for one in seen.rules(service.name)
+        ):
             return to_repair(seen, node, problem, service.href)
     lost = [name for name, cell in slabs(seen, service).items() if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one

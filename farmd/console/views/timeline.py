@@ -26,7 +26,7 @@ class NodeHistory:
 
     span_s: int
     step_s: float = 1
-    points: Sequence[Mapping[str, int]] = ()
+    points: Sequence[Mapping[str, float]] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class ChartLine:
     name: str
     colour: int
     path: str
-    last: int | None
+    last: float | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +120,11 @@ def _what(story: StoryData) -> str:
     return say("chart.switchover" if story["ordered"] else "chart.failover", about=story["about"])
 
 
-def _greatest(points: Sequence[Mapping[str, int]], names: Sequence[str]) -> tuple[float | None, ...]:
+def _greatest(points: Sequence[Mapping[str, float]], names: Sequence[str]) -> tuple[float | None, ...]:
     return tuple(max((one[name] for one in points if name in one), default=None) for name in names)
 
 
-def _round_up(value: int) -> int:
+def _round_up(value: float) -> int:
     """The end of a scale for `value`: a round number whose half is whole."""
     tops = (int(step * 10**power) for power in count() for step in (2, 4, 6, 8, 10))
     return next(top for top in tops if top >= value)

@@ -4,16 +4,16 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from math import ceil, inf
 from typing import Any
 
-from farmd.balancing.access_log import AccessLog
 from farmd.balancing.canary import TrialClients
 from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
-from farmd.balancing.tallies import NO_TALLIES, Window, symptoms_of
+from farmd.balancing.tallies import NO_TALLIES, RecentClients, Tallies, Window, symptoms_of
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
@@ -21,18 +21,19 @@ from farmd.cluster.engine.calls import ExchangeTraffic
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.eligibility import MET, unmet
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS, NODE_SLOW, SHARE_RETURNING
 from farmd.findings.finding import Finding
+from farmd.host.access_log import AccessLog
 from farmd.model.answers import BalancingData
+from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Affinity
-from farmd.model.traffic import Outcomes
+from farmd.model.traffic import WITH_SESSIONS, Outcomes
 from farmd.model.view import View
 
 TRAFFIC = "traffic"
@@ -45,7 +46,6 @@ _NODES_AT_FULL_PACE = 8
 _FRESH_S = 3.0
 _SESSION_S = 1800.0
 """A rule that has had no client for this long has no sessions to keep."""
-_WITH_SESSIONS = (Affinity.CLIENT_IP, Affinity.CLIENT_NETWORK)
 
 
 class LoadBalancing(Controller):
@@ -69,7 +69,10 @@ class LoadBalancing(Controller):
         self._eligibility = eligibility
         self._weights = weights
         self._groups = {group: GroupBalancer(config.me.id) for group in config.balanced}
-        self._logs = [(group, AccessLog(path)) for group in self._groups for path in config.access_logs.get(group, ())]
+        self._measured = {rule.group for rule in config.rules} | self._groups.keys()
+        self._unbalanced: defaultdict[int, RecentClients] = defaultdict(RecentClients)
+        own = {one.packed for one in (*config.vips, *config.me.addresses)}
+        self._logs = [(group, AccessLog(path, own)) for group, paths in config.access_logs.items() for path in paths]
         self._reading: asyncio.Future[dict[int, Outcomes]] | None = None
         self._view: View | None = None
         self._has_moved = True
@@ -103,14 +106,26 @@ class LoadBalancing(Controller):
             self._is_stale = True
             self.wake()
 
+    def tallies(self, group: int) -> Tallies:
+        """Return how a group's recent clients have fared here, whether it is balanced or not."""
+        if group in self._groups:
+            return self._groups[group].tallies(self._own.get(group, 0))
+        self._unbalanced[group].add(boot_ns() / 1e9, {})
+        return self._unbalanced[group].tallies(ALL_BUCKETS)
+
+    def logged_errors(self) -> Counter[str]:
+        """Return the errors that the access logs have shown so far, by the name of their group."""
+        found = Counter[str]()
+        for group, log in self._logs:
+            found[self._config.groups[group].name] += round(log.errors)
+        return found
+
     def forget(self, groups: Collection[int]) -> None:
         """Give these groups their whole share: what is known of them was another release's."""
         self._restarted.update(groups)
 
     async def run(self) -> None:
         """Take steps until cancelled."""
-        if not self._groups and not self.trial:
-            await self._woken.wait()
         with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
             self._is_stale = True
             await super().run()
@@ -121,17 +136,23 @@ class LoadBalancing(Controller):
         if self._is_stale:  # What has gathered while nobody took samples is not one moment's.
             self._is_stale = False
             self._meter.sample(())
-        samples = self._meter.sample({*self._groups, *self.trial})
-        logged = self._take_logged(has_traffic=bool(samples))
+        samples = self._meter.sample(self._measured)
+        has_traffic = not samples.keys().isdisjoint(self._groups)
+        logged = self._take_logged(has_traffic=has_traffic)
         for group, clients in self.trial.items():
             clients.add(symptoms_of(samples.get(group), logged.get(group, Outcomes())))
+        for group in self._restarted - self._groups.keys():
+            self._restarted.remove(group)
+            self._unbalanced.pop(group, None)
+        for group in samples.keys() - self._groups.keys():
+            self._unbalanced[group].add(now_s, symptoms_of(samples[group], Outcomes()))
         if not self._groups:
-            return StepResult(again_s=None if self.trial else UNTIL_WOKEN)
+            return StepResult(again_s=None if self.trial else to_next(1.0))
         if self._has_moved or self._view is None:
             await self._read_view()
         if (view := self._view) is None:
             return StepResult(list(self._findings()))
-        if samples and now_s - self._sessions_read_s >= 1:
+        if has_traffic and now_s - self._sessions_read_s >= 1:
             self._note_sessions(now_s)
         for group in self._restarted & self._groups.keys():
             before = self._groups[group].state
@@ -211,7 +232,7 @@ class LoadBalancing(Controller):
     def _note_sessions(self, now_s: float) -> None:
         """Note the groups in which a rule that promises sessions has had clients."""
         self._sessions_read_s = now_s
-        rules = [rule for rule in self._config.rules if rule.affinity in _WITH_SESSIONS and rule.group in self._groups]
+        rules = [rule for rule in self._config.rules if rule.affinity in WITH_SESSIONS and rule.group in self._groups]
         totals = self._meter.totals(rule.index for rule in rules)
         for group in self._groups:
             count = sum(totals[rule.index].bytes_in for rule in rules if rule.group == group)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Findings about a node whose clients fare worse than those of the others."""
+"""Findings about nodes whose clients get late answers, or errors."""
 
-from farmd.findings.finding import error, warning
+from farmd.findings.finding import Severity, error, warning
 
 _OUTCOME = (
     "{is_out:?; it takes no new clients}{is_lowered:?; it takes {percent} % of its weight}"
@@ -31,3 +31,19 @@ NODE_FAILS_CLIENTS = error(
     runbook="some-clients-fail",
     varying=_VARYING,
 )
+
+# ---- what the verdict finds in the traffic of all nodes ----
+
+NODE_SLOW_WITH_SHARE = NODE_SLOW.variant(
+    text="{server} is slower than the other nodes of {group}: {cause}",
+    remedy="Look at the load of {server}, and at its application's log. `farmctl drain {server}` moves its clients"
+    "{has_sessions:?. farmd does not, because their affinity keeps each client on its node}"
+    '{is_fixed:?. farmd does not, because {group} lacks balance = "load"}',
+)
+CLIENTS_GET_ERRORS = error(
+    "clients-get-errors",
+    "{group} answers with server errors on {serving}: {failed} of the last {clients} clients there got a status of 5xx",
+    "Read the application's error log. If several nodes fail, look at what they share: a database, or a new release",
+    runbook="some-clients-fail",
+)
+FEW_CLIENTS_GET_ERRORS = CLIENTS_GET_ERRORS.variant(severity=Severity.WARNING)

@@ -43,6 +43,12 @@ SERVICE_STOPPED = error(
     "Run `farmctl module start {module}` on each of them, or `farmctl module remove {module}`",
     runbook="vip-silent",
 )
+MODULE_STOPPED = warning(
+    "module-stopped",
+    "module {module} is stopped on {server}",
+    "Run `farmctl --node {server} module start {module}`",
+    runbook="module-restarts",
+)
 SERVICE_DOWN = error(
     "service-down",
     "service {group} is down{ports:? at {ports}}",

@@ -15,6 +15,7 @@ PORT_CLOSED = error(
     "port-closed",
     "another server cannot connect to {server} on tcp port {port}: a firewall may drop clients, too",
     _OPEN,
+    runbook="firewall",
 )
 PORT_REJECTS = PORT_CLOSED.variant(
     text="{server} refuses another server on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
@@ -25,6 +26,7 @@ MIRROR_PORT_CLOSED = error(
     "a resync of {module} may fail: {me} does not reach TCP port {port} of {peer}",
     "Open that port between the two servers: run `farmctl firewall --open` on both",
     action="firewall",
+    runbook="firewall",
 )
 PORT_UNTESTED = warning(
     "nat-port-untested",

@@ -32,6 +32,8 @@ NO_FILTER_TO_TRACE = FLOOD_TEST_NOT_NEEDED.variant(
 TRACE_RUNNING = refusal(
     "trace-running", "trace", "another trace is running on this filter", "Wait for its end, or stop it"
 )
+METRICS_OFF = refusal("metrics-off", "metrics", "they are off", "Run `farmctl metrics on`", runbook="monitoring")
+METRICS_ON_LOOPBACK = METRICS_OFF.variant(text="each node serves them only on its loopback address")
 UNIT_STILL_RUNS = refusal("unit-still-runs", "{unit}", "its previous run has not ended", "Wait until that run ends")
 API_SOCKET_IN_USE = refusal(
     "api-socket-taken",

@@ -1,294 +1,292 @@
 # SPDX-License-Identifier: Apache-2.0
-# Alerts on a farm. severity: critical = clients suffer, or two nodes may answer them; warning = look today; info = know.
-# Each runbook_url is served by Prometheus itself, so that it works while the cluster is down: `farmctl help monitoring`.
+# Alerts follow farmd's verdict, with one alert for each cause: see `farmctl help monitoring`.
+# severity: critical = clients suffer, or two hosts answer them; warning = look today; info = good to know.
+# A label that is set to "" is dropped. It may change while a fault lasts, and that must not begin a new alert.
 groups:
   - name: farm.alerts
+    interval: 5s
     rules:
+      # The causes, by the nodes that know most. A node that is cut off would call everything down.
+      - record: farm:cause
+        expr: |
+          max by (farm, impact, code, member, service, runbook) (
+            farm_cause and on (job, instance)
+            (farm_verdict_sources == on (farm) group_left () max by (farm) (farm_verdict_sources > 0))
+          )
+      # `up` of each target, with the farm and node that it last reported. It remembers them for as long as it is a target.
+      - record: farm_node:up
+        expr: |
+          up * on (job, instance) group_left (farm, node) topk by (job, instance) (1,
+            group by (job, instance, farm, node) (farm_up or on (job, instance) last_over_time(farm_node:up[1h]))
+          )
+      # The nodes that another alert is about, or that people have taken out of use.
+      - record: farm_node:explained
+        expr: |
+          group by (farm, node) (
+            label_replace(farm:cause{impact!="warning"}, "node", "$1", "member", "(.*)")
+            or (farm_node:up unless on (farm) farm_up{role="node"} == 1)
+          )
+
+      - alert: FarmServiceDown
+        expr: topk by (farm, service) (1, farm:cause{impact="down"})
+        for: 30s
+        labels: {severity: critical, code: "", member: "", impact: "", runbook: ""}
+        annotations:
+          summary: A service is down.
+          description: 'No node serves {{ $labels.service }} of farm {{ $labels.farm }}. The cause is {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          member: '{{ $labels.member }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
+
+      - alert: FarmNoMemberServing
+        expr: group by (farm) (farm_node:up) unless on (farm) farm_up{role="node"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: No node of a farm serves, or none can be scraped.
+          description: 'No scraped node of farm {{ $labels.farm }} may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.'
+          code: no-lease
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-quorum.html'
+
       - alert: FarmAbsent
-        expr: absent(farm_up)
+        expr: absent(farm_node:up)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No node of any farm is seen.
-          description: Prometheus has no metric farm_up. Check that its scrape configuration names the nodes, and that it can reach them.
+          summary: No node of any farm is known.
+          description: 'Prometheus has no metric farm_up. Compare its scrape configuration with what `farmctl metrics` prints.'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
-      - alert: FarmNoMemberServing
-        expr: sum by (farm) (farm_up{role="node"}) == 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: No node of a farm serves.
-          description: No scraped node of farm {{ $labels.farm }} may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-quorum.html'
-
-      - alert: FarmBucketsWithoutOwner
-        expr: |
-          max by (farm, group) (
-            (
-              farm_buckets
-              - on (job, instance, farm, node, group)
-              sum by (job, instance, farm, node, group) (farm_member_buckets)
-            )
-            and on (job, instance) farm_up == 1
-          ) > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: Some clients of a farm get no answer.
-          description: '{{ $value }} buckets of group {{ $labels.group }} in farm {{ $labels.farm }} have no node, so their clients get no answer. The nodes are drained, unhealthy, or have weight 0. `farmctl status` says which.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/vip-silent.html'
-
       - alert: FarmVipConflict
-        expr: |
-          sum by (farm, node) (
-            increase(farm_filter_packets_total{reason="accept-claim"}[5m]) > 0
-            or (farm_filter_packets_total{reason="accept-claim"} unless farm_filter_packets_total{reason="accept-claim"} offset 5m)
-          )
-        labels: {severity: critical}
+        expr: topk by (farm) (1, farm:cause{impact="at-risk", code="vip-claimed"})
+        for: 15s
+        labels: {severity: critical, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
           summary: Another host claims a virtual IP of a farm.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} sees ARP or neighbour messages in which a host outside the farm announces a virtual IP as its own. `farmctl doctor` there looks for its MAC address.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/vip-silent.html'
+          description: 'A host outside farm {{ $labels.farm }} announces one of its VIPs, and takes clients. `farmctl status` names its MAC address.'
+          code: '{{ $labels.code }}'
+          member: '{{ $labels.member }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
-      - alert: FarmExporterDown
-        expr: up == 0 and on (job, instance) last_over_time(farm_up[1h])
-        for: 2m
-        labels: {severity: warning}
+      - alert: FarmNotExclusive
+        expr: count by (farm) (farm_exclusive == 0) > 1
+        for: 30s
+        labels: {severity: critical}
         annotations:
-          summary: A node's metrics cannot be scraped any more.
-          description: '{{ $labels.instance }} has not answered for 2 minutes. The server or its farmd may be down. Run `farmctl status` on another node.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-lost.html'
+          summary: Both nodes of a farm serve alone.
+          description: 'The two nodes of farm {{ $labels.farm }} do not hear each other, and both answer clients. Repair the link between them, and add a tiebreaker.'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
 
       - alert: FarmMemberDown
-        expr: max by (farm, member) (farm_member_state{state="failed"}) == 1
+        expr: |
+          topk by (farm, member, service) (1, farm:cause{impact="at-risk", code=~"node-failed|node-unseen"})
+          unless on (farm) count by (farm) (farm_exclusive == 0) > 1
         for: 30s
-        labels: {severity: warning}
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: A member of a farm has failed.
-          description: '{{ $labels.member }} of farm {{ $labels.farm }} sends no heartbeats any more. The other nodes serve its clients. It joins again by itself when it comes back.'
+          description: '{{ $labels.member }} of farm {{ $labels.farm }} sends no heartbeats. The other nodes serve its clients. It joins again by itself when it comes back.'
+          code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-lost.html'
 
       - alert: FarmApplicationGone
-        expr: max by (farm, member, group) (farm_member_hindered{reason="no-listener"}) == 1
-        for: 30s
-        labels: {severity: warning}
+        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code="no-listener"})
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: An application of a farm is gone on one node.
-          description: 'Nothing listens on {{ $labels.member }} any more for a rule of group {{ $labels.group }} of farm {{ $labels.farm }}. Other nodes serve its clients if they can. `farmctl status` names those nodes.'
+          summary: Nothing listens on a port of a service on some nodes.
+          description: 'Nothing listens on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). The other nodes serve its clients. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
-      - alert: FarmNodeNotServing
-        expr: farm_up == 0
+      - alert: FarmModuleSick
+        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code=~"module-failed|module-waits|module-not-serving"})
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: An application does not run or fails its checks on some nodes.
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl module status` there says what is wrong.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
+
+      - alert: FarmMirrorNotInSync
+        expr: |
+          topk by (farm, member, service) (1,
+            farm:cause{impact="at-risk", code=~"not-in-sync|mirror-one-copy|mirror-peer-lost|mirror-port-blocked|resync-failed"}
+            or (farm:cause{impact="planned", code="not-in-sync"} and ignoring (impact) farm:cause offset 10m)
+          )
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: A standby is behind and does not catch up, or has not in ten minutes.
+          description: 'The replica on {{ $labels.member }} is not in sync, or could not catch up (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}): {{ $labels.code }}. It may not take over if the primary fails. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
+
+      - alert: FarmStandbyBroken
+        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code="standby-test-failed"})
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: An application does not start on its standby.
+          description: 'The trial start on {{ $labels.member }} has failed (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}), so it may not take over. `farmctl status` says why.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/switchover-refused.html'
+
+      # Every fault that has no alert of its own above.
+      - alert: FarmServiceAtRisk
+        expr: |
+          topk by (farm, member, service) (1, farm:cause{
+            impact="at-risk",
+            code!~"vip-claimed|node-failed|node-unseen|no-listener|standby-test-failed",
+            code!~"module-failed|module-waits|module-not-serving",
+            code!~"not-in-sync|mirror-one-copy|mirror-peer-lost|mirror-port-blocked|resync-failed"
+          })
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: Some clients fail, or the next failure may not be survived.
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
+
+      # Balancing tries a slow node again and again, so its two codes take turns.
+      - alert: FarmNodeSlow
+        expr: |
+          group by (farm, member, service) (
+            max_over_time(farm:cause{code=~"node-slow|share-returning"}[15s])
+            and on (farm, member, service) max_over_time(farm:cause{code="node-slow"}[5m])
+          )
+          unless on (farm, member) farm:cause{impact!="warning"}
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A node serves no clients of its farm.
-          description: farmd on {{ $labels.node }} answers, but it does not serve farm {{ $labels.farm }}. `farmctl status` there says why.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+          summary: A node answers clearly slower than the others.
+          description: 'Clients wait longer on {{ $labels.member }} than on the other nodes (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` shows the response times.'
+          code: node-slow
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
 
-      - alert: FarmViewsDisagree
-        expr: max by (farm) (farm_view_epoch) - min by (farm) (farm_view_epoch) > 0
-        for: 30s
-        labels: {severity: warning}
+      - alert: FarmCheckFails
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"check-fails|check-not-run"})
+        for: 10m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: The nodes of a farm disagree about who serves.
-          description: The views of farm {{ $labels.farm }} are {{ $value }} changes apart. A node with an old view does not hear the majority, and serves nobody. Check the network between the nodes.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
-
-      - alert: FarmNotExclusive
-        expr: min by (farm, node) (farm_exclusive) == 0
-        for: 30s
-        labels: {severity: warning}
-        annotations:
-          summary: A node serves alone without proof that its peer does not.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} hears the other server no more and serves all clients, as the profile "available" allows. If only the link is cut, both servers answer. Bring the server or the link back, or add a witness.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-lost.html'
-
-      - alert: FarmLeaseLost
-        expr: increase(farm_leases_lost_total[10m]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: A node had to stop serving for a while.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} did not hear a majority of the nodes in time, so its lease ended. Its connections may be lost. See `farmctl story`.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
-
-      - alert: FarmFlapping
-        expr: max by (farm) (increase(farm_membership_changes_total{reason="failure"}[30m])) > 3
-        labels: {severity: warning}
-        annotations:
-          summary: Members of a farm fail again and again.
-          description: In farm {{ $labels.farm }} members failed {{ $value | printf "%.0f" }} times within 30 minutes. Look for a bad link or an overloaded host.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
-
-      - alert: FarmFailoverSlow
-        expr: |
-          sum by (farm, node) (increase(farm_failover_duration_seconds_sum[15m]))
-          / sum by (farm, node) (increase(farm_failover_duration_seconds_count{phase="detect"}[15m]))
-          > 2
-        labels: {severity: warning}
-        annotations:
-          summary: A takeover was slow.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} took {{ $value | humanizeDuration }} to take over. The dashboard shows which phase was slow.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+          summary: An application serves clients, but a check of it fails or cannot be run.
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl module status` there says what the check saw.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
       - alert: FarmConfigDrift
-        expr: count by (farm) (count by (farm, hash) (farm_config_hash_info)) > 1
+        expr: topk by (farm) (1, farm:cause{impact="warning", code=~"config-differs|config-pending|module-not-in-force|revision-not-taken"})
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: warning, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
-          summary: The nodes of a farm have different farm.toml.
-          description: '{{ $value }} versions of farm.toml are in use in farm {{ $labels.farm }}. Only the table [node] may differ. `farmctl status` on each node says whether its file is in force.'
+          summary: The nodes of a farm have different configurations.
+          description: 'A change is not in force on all nodes of farm {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          member: '{{ $labels.member }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html'
-
-      - alert: FarmConfigReloadFailed
-        expr: |
-          increase(farm_config_reloads_total{outcome="rejected"}[30m]) > 0
-          unless on (job, instance) increase(farm_config_reloads_total{outcome="accepted"}[30m]) > 0
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: A farm.toml was rejected.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} was told to read farm.toml again, found it wrong and changed nothing. `farmctl check-config` says what is wrong.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html'
-
-      - alert: FarmHeartbeatLoss
-        expr: |
-          max by (farm, node, member) (
-            quantile_over_time(0.5, farm_member_silence_seconds[5m]) > 0.2
-            and on (job, instance, farm, node, member) farm_member_state{state=~"up|draining|drained"} == 1
-          )
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: Heartbeats of a member get lost.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} often has not heard {{ $labels.member }} for {{ $value | humanizeDuration }}. Half of the heartbeats or more are lost. If more are lost, the farm takes that member for dead.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       - alert: FarmDatagramsRejected
-        expr: |
-          sum by (farm, node, reason) (
-            rate(farm_engine_datagrams_dropped_total{reason!~"duplicate|new-boot|challenge|answer"}[5m])
-          ) > 1
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"heartbeat-flood|peer-has-other-key|peer-misnumbered|node-cloned"})
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A node refuses membership datagrams.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} refuses {{ $value | humanize }} datagrams a second for the reason {{ $labels.reason }}.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+          summary: Somebody sends heartbeats that the nodes refuse.
+          description: '{{ $labels.code }} in farm {{ $labels.farm }}, about {{ $labels.member }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
-      - alert: FarmEngineStalled
-        expr: increase(farm_engine_stalls_total[15m]) > 0
-        labels: {severity: warning}
+      - alert: FarmHeartbeatLoss
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"node-unheard|heartbeat-port-closed"})
+        for: 5m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A node's membership engine stood still.
-          description: The engine of {{ $labels.node }} in farm {{ $labels.farm }} did not run for more than half a lease. Look for an overloaded host, a paused guest or missing realtime rights.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+          summary: Heartbeats of a member get lost.
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}). If more are lost, the farm takes that member for dead. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
-      - alert: FarmEngineRestarting
-        expr: increase(farm_engine_starts_total[15m]) > 2
+      # Warnings about something that is broken. Those about a setting that people have chosen alert nobody.
+      - alert: FarmNeedsAttention
+        expr: |
+          farm:cause{impact="warning", code=~"state-disk-.+|disk-failed|disk-hangs|replica-.+|replicas-differ|mirror-trouble"}
+          or farm:cause{impact="warning", code=~"arbiter-failed|failover-not-ready|registers-.+|gateway-unreachable|bgp-session-down"}
+          or farm:cause{impact="warning", code=~".+-expires|notification-failed|engine-overloaded|sync-peer-silent|clients-get-errors"}
+        for: 5m
+        labels: {severity: warning, impact: "", runbook: ""}
+        annotations:
+          summary: A disk, a tiebreaker, a certificate or the like needs attention.
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
+
+      - alert: FarmNodeNotServing
+        expr: topk by (farm, member, service) (1, farm:cause{impact="planned", code=~"node-left|node-joining"})
+        for: 15m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: A node has been out of its farm for longer than a reboot takes.
+          description: '{{ $labels.member }} is not back in farm {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
+
+      - alert: FarmExporterDown
+        expr: farm_node:up == 0 unless on (farm, node) farm_node:explained
+        for: 2m
         labels: {severity: warning}
         annotations:
-          summary: A node's membership engine ends again and again.
-          description: farmd on {{ $labels.node }} of farm {{ $labels.farm }} started {{ $value | printf "%.0f" }} engines within 15 minutes. Its log says why they end.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+          summary: A node is in its farm, but its metrics cannot be scraped.
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} does not answer at {{ $labels.instance }}. Run `farmctl metrics` on a node, and check the firewalls.'
+          runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
       - alert: FarmCollectorFailing
-        expr: min by (farm, node, collector) (farm_collector_success) == 0
+        expr: min by (farm, node) (farm_collector_success) == 0 unless on (farm, node) farm_node:explained
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A part of a node's metrics cannot be read.
-          description: The exporter of {{ $labels.node }} in farm {{ $labels.farm }} cannot read its {{ $labels.collector }}, so other alerts may stay silent when they should fire.
+          description: 'The exporter of {{ $labels.node }} in farm {{ $labels.farm }} gets no answer from farmd. See `farmctl logs` there.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
-      - alert: FarmDrainForgotten
+      # Faults that end too soon for the alerts above, but come again.
+      - alert: FarmFlapping
         expr: |
-          max by (farm, member) (
-            (time() - farm_member_state_timestamp_seconds)
-            * on (job, instance, farm, node, member)
-            sum by (job, instance, farm, node, member) (farm_member_state{state=~"draining|drained"})
-          ) > 4 * 3600
-        labels: {severity: info}
-        annotations:
-          summary: A member of a farm has been drained for long.
-          description: '{{ $labels.member }} of farm {{ $labels.farm }} has taken no new clients for {{ $value | humanizeDuration }}. `farmctl undrain {{ $labels.member }}` ends that.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
-
-      - alert: FarmRequestExpired
-        expr: sum by (farm) (increase(farm_requests_total{outcome="expired"}[15m])) > 0
-        labels: {severity: info}
-        annotations:
-          summary: A drain, ready or weight request was not carried out.
-          description: In farm {{ $labels.farm }} the nodes did not agree on a request in time. Repeat the command when `farmctl status` says healthy.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-quorum.html'
-
-      - alert: FarmFilterGenericMode
-        expr: max by (farm, node, interface) (farm_filter_attached{mode="generic"}) == 1
-        for: 15m
-        labels: {severity: info}
-        annotations:
-          summary: A filter runs in generic mode.
-          description: The filter on {{ $labels.interface }} of {{ $labels.node }} in farm {{ $labels.farm }} costs more CPU than in native mode or at tc. `farmctl status` says why.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
-
-      - alert: FarmMirrorNotServing
-        expr: max by (farm, node, mirror) (farm_mirror_serving) == 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: Applications cannot use a mirror.
-          description: Mirror {{ $labels.mirror }} has no primary that may write, as {{ $labels.node }} sees it. `farmctl mirror status {{ $labels.mirror }}` says why, on both nodes.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-primary.html'
-
-      - alert: FarmMirrorNotInSync
-        expr: max by (farm, node, mirror) (farm_mirror_in_sync) == 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: A mirror has only one good replica.
-          description: Mirror {{ $labels.mirror }} on {{ $labels.node }} is not in sync. If the server with the good replica fails now, data is lost.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/resync-stuck.html'
-
-      - alert: FarmModuleNotServed
-        expr: max by (farm, module) (farm_module_serving) == 0
+          max by (farm) (increase(farm_membership_changes_total{reason="failure"}[30m])) > 3.5
+          unless on (farm) ALERTS{alertname=~"FarmMemberDown|FarmNoMemberServing", alertstate="firing"}
         for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: No node serves an application.
-          description: Nobody serves module {{ $labels.module }} of farm {{ $labels.farm }}. `farmctl module why {{ $labels.module }}` says on each node what is wrong.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
-
-      - alert: FarmModuleSick
-        expr: max by (farm, node, module) (farm_module_serving) == 0 unless on (farm, node, module) farm_module_standby == 1
-        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: One node does not serve an application.
-          description: Module {{ $labels.module }} is not healthy on {{ $labels.node }} of farm {{ $labels.farm }}. `farmctl module status {{ $labels.module }}` says what is wrong there.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
-
-      - alert: FarmCheckFails
-        expr: max by (farm, node, module, resource) (farm_check_up) == 0 and on (farm, node, module) farm_module_serving == 1
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: An application serves clients, but a check of it fails.
-          description: '{{ $labels.resource }} of module {{ $labels.module }} fails on {{ $labels.node }} of farm {{ $labels.farm }}. `farmctl module status {{ $labels.module }}` says what it saw.'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
+          summary: Members of a farm fail again and again.
+          description: 'In farm {{ $labels.farm }} members failed {{ $value | printf "%.0f" }} times within 30 minutes. Look for a bad link or an overloaded host.'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       - alert: FarmModuleRestarts
-        expr: max by (farm, node, module) (farm_module_restarts) >= 2
+        expr: |
+          max by (farm, node, module) (farm_module_restarts >= 2 and farm_module_restarts > farm_module_restarts offset 30m)
+          unless on (farm) max_over_time(ALERTS{alertname=~"FarmModuleSick|FarmServiceDown", alertstate="firing"}[30m])
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: An application fails again and again.
           description: '{{ $labels.node }} of farm {{ $labels.farm }} has restarted module {{ $labels.module }} {{ $value }} times. After `max_loop` restarts it stays stopped.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
-      - alert: FarmStandbyBroken
-        expr: max by (farm, node, module) (farm_trial_passed) == 0 unless on (farm, node, module) farm_module_serving == 1
+      - alert: FarmEngineRestarting
+        expr: max by (farm, node) (increase(farm_engines_lost_total[15m])) > 2.5 unless on (farm, node) farm_node:explained
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: An application does not start on its standby.
-          description: If the other server of module {{ $labels.module }} fails, {{ $labels.node }} of farm {{ $labels.farm }} may not take over. `farmctl status` there says why the trial start failed.
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/switchover-refused.html'
+          summary: A node's membership engine ends again and again.
+          description: 'The engine of {{ $labels.node }} in farm {{ $labels.farm }} has ended several times within 15 minutes. `journalctl -u farm-engine` there says why.'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
+
+      - alert: FarmDrainForgotten
+        expr: topk by (farm, member, service) (1, farm:cause{impact="planned", code="node-drained"})
+        for: 4h
+        labels: {severity: info, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: A member of a farm has been drained for hours.
+          description: '{{ $labels.member }} of farm {{ $labels.farm }} takes no new clients. `farmctl undrain {{ $labels.member }}` ends that.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/reboot.html'

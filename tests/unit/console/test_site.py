@@ -128,7 +128,7 @@ async def test_the_overview_says_who_serves_and_what_to_do(site: Site, monkeypat
     calm = words(await site.page("/"))
     assert "Everything is running" in calm
     assert "Nothing to do" in calm
-    assert "web 10.77.0.100, port 80 33 % of clients 33 % of clients 33 % of clients" in calm
+    assert "web 10.77.0.100, port 80 33 % assigned 33 % assigned 33 % assigned" in calm
 
     site.farm.current["members"][1]["state"] = "failed"
     assert "Nothing to do" in words(await site.page("/")), "one poll serves everybody for a moment"

@@ -8,9 +8,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.balancing.access_log import STRANGE_LINES, TAIL_BYTES, TAIL_LINES, AccessLog
-from farmd.balancing.log_lines import parse_line
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_NOT_A_FILE, ACCESS_LOG_NOT_UNDERSTOOD, ACCESS_LOG_UNREADABLE
+from farmd.host.access_log import STRANGE_LINES, TAIL_BYTES, TAIL_LINES, AccessLog
+from farmd.host.log_lines import parse_line
 
 TIME = "[02/Mar/2026:10:00:00 +0100]"
 

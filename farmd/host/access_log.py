@@ -6,15 +6,16 @@ from __future__ import annotations
 import os
 import stat
 import zlib
+from collections.abc import Collection
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
 
-from farmd.balancing.log_lines import is_loopback, parse_line
 from farmd.base.errors import reason
 from farmd.base.files.handles import scoped, through
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_NOT_A_FILE, ACCESS_LOG_NOT_UNDERSTOOD, ACCESS_LOG_UNREADABLE
 from farmd.findings.finding import Finding
+from farmd.host.log_lines import is_loopback, parse_line
 from farmd.model.buckets import BUCKETS
 from farmd.model.traffic import Outcomes
 
@@ -30,8 +31,13 @@ _BAD = frozenset(range(500, 600)) - {501, 505}
 class AccessLog:
     """One log, followed by its name. Only `read` touches the disk: call it in a thread."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, own_addresses: Collection[bytes] = ()) -> None:
+        """Requests from `own_addresses`, which are packed, are health checks and do not count."""
         self.path = path
+        self.errors = 0.0
+        """The errors so far. Lines that `read` has skipped are taken to be like those that it has read."""
+        self._own_addresses = own_addresses
+        self._new_bytes = 0
         self.finding: Finding | None = None
         """Why the log was of no use at the last `read`. One that is missing or empty has no finding."""
         self._file: FileIO | None = None
@@ -46,6 +52,7 @@ class AccessLog:
         A client's bit is a hash of its address, not its bucket in the filter.
         """
         lines: list[str] = []
+        self._new_bytes = 0
         try:
             lines += self._new_lines()  # Before the name is looked up: a rotated file may have got last lines.
             self.finding = self._follow_name()
@@ -106,7 +113,9 @@ class AccessLog:
         text = os.pread(fd, size - start, start).decode("latin-1")
         is_from_top = start == self._offset == 0
         if "\n" in text:
-            self._offset = start + text.rindex("\n") + 1
+            end = start + text.rindex("\n") + 1
+            self._new_bytes += end - self._offset
+            self._offset = end
         elif len(text) == TAIL_BYTES:
             self._offset = size
             self._strange_lines += 1
@@ -115,17 +124,19 @@ class AccessLog:
     def _outcomes(self, lines: list[str]) -> Outcomes:
         good = 0
         bad = 0
+        weight = self._new_bytes / max(1, sum(len(line) + 1 for line in lines))
         for line in lines:
             if (request := parse_line(line)) is None:
                 self._strange_lines += bool(line.strip())
                 continue
             self._strange_lines = 0
             address, status = request
-            if is_loopback(address):
+            if is_loopback(address) or address in self._own_addresses:
                 continue
             bit = 1 << (zlib.crc32(address) % BUCKETS)
             if status in _BAD:
                 bad |= bit
+                self.errors += weight
             else:
                 good |= bit
         return Outcomes(good, bad)

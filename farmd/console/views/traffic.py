@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tables of traffic: by service on the overview, and by node on a service's page. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby, zip_longest
+
+from farmd.console.seen import Seen
+from farmd.console.texts import say
+from farmd.console.views.board import Service, services
+from farmd.console.views.overview import node_href
+from farmd.console.views.timeline import NodeHistory
+from farmd.findings.service_table import NodeStanding
+from farmd.traffic.history import POINTS, STEPS_S, ClusterHistory, TrafficPoint, TrafficSeries, sum_of_series
+from farmd.traffic.rates import TrafficRates, count_text, percent_text, time_text
+
+SPARK_S = 120
+_SPARK_POINTS = SPARK_S // STEPS_S[0]
+MEASURES: Mapping[str, Callable[[TrafficPoint], float | None]] = {
+    "requests": lambda point: point.requests,
+    "response": lambda point: point.response_s and 1000 * point.response_s,
+    "errors": lambda point: point.errors,
+    "bytes": lambda point: point.size_bytes / 1000,
+}
+"""What a chart can show. The texts `chart.NAME` name the units."""
+
+
+@dataclass(frozen=True, slots=True)
+class TrafficLine:
+    """A row of a table. `spark` is an SVG path in a view box of 60 by 20."""
+
+    name: str
+    href: str
+    figures: Mapping[str, str]
+    tones: Mapping[str, str]
+    spark: str
+
+
+def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
+    """Return a line for each service whose traffic is measured."""
+    lines = []
+    for service in services(seen):
+        if (row := seen.rows.get(service.name)) and row.traffic:
+            whole = sum_of_series(history.of(service.name).values())
+            tones = _tones(row.traffic, is_slow=any(one.state is NodeStanding.SLOW for one in row.nodes))
+            lines.append(TrafficLine(service.title, service.href, _figures(row.traffic), tones, _spark(whole, [whole])))
+    return lines
+
+
+def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[TrafficLine]:
+    """Return a line for each node of a service, and one for their sum; none if it is not measured."""
+    if not (row := seen.rows.get(service.name)) or not row.traffic:
+        return []
+    series = history.of(service.name)
+    lines = []
+    for one in row.nodes:
+        shares = {"assigned": percent_text(one.assigned_share, " "), "measured": percent_text(one.measured_share, " ")}
+        tones = _tones(one.traffic, is_slow=one.state is NodeStanding.SLOW)
+        spark = _spark(series.get(one.node, ()), list(series.values()))
+        lines.append(TrafficLine(one.node, node_href(one.node), shares | _figures(one.traffic), tones, spark))
+    whole = sum_of_series(series.values())
+    tones = _tones(row.traffic, is_slow=False)
+    return [*lines, TrafficLine(say("traffic.all"), "", _figures(row.traffic), tones, _spark(whole, [whole]))]
+
+
+def chart_history(series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
+    """Return one of `MEASURES` for a chart."""
+    points = []
+    for moment in zip_longest(*(one[::-1] for one in series.values())):
+        values = {node: MEASURES[measure](point) for node, point in zip(series, moment, strict=True) if point}
+        points.append({node: round(one, 1 if one < 10 else None) for node, one in values.items() if one is not None})
+    return NodeHistory(span_s, span_s / POINTS, points[::-1])
+
+
+def _figures(rates: TrafficRates | None) -> dict[str, str]:
+    if rates is None:
+        return {}
+    return {
+        "requests": count_text(rates.requests_per_second),
+        "connections": count_text(rates.connections_per_second),
+        "bytes_in": count_text(rates.bytes_in_per_second, " ", "B/s"),
+        "bytes_out": count_text(rates.bytes_out_per_second, " ", "B/s"),
+        "mean": time_text(rates.response_mean_seconds, " "),
+        "p95": time_text(rates.response_p95_seconds, " "),
+        "errors": percent_text(rates.error_ratio, " "),
+    }
+
+
+def _tones(rates: TrafficRates | None, *, is_slow: bool) -> dict[str, str]:
+    tones = {"errors": "bad"} if rates and rates.errors_per_second else {}
+    return tones | dict.fromkeys(("mean", "p95") if is_slow else (), "warn")
+
+
+def _spark(series: TrafficSeries, scale: Sequence[TrafficSeries]) -> str:
+    """Draw the requests; the bytes of a service that has none, as with UDP."""
+    known = [point for one in scale for point in one[-_SPARK_POINTS:] if point]
+    value = MEASURES["requests" if any(point.requests for point in known) else "bytes"]
+    top = max((value(point) or 0 for point in known), default=0) or 1
+    places = (
+        f"{60 - 60 * age / (_SPARK_POINTS - 1):.1f},{20 - 20 * (value(point) or 0) / top:.1f}" if point else ""
+        for age, point in enumerate(series[::-1][:_SPARK_POINTS])
+    )
+    return "".join("M" + " ".join(run) for is_known, run in groupby(places, key=bool) if is_known)

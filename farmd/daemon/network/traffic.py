@@ -1,0 +1,101 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one source of this node's traffic figures: the shell around `farmd.traffic`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from contextlib import closing
+
+from starlette.requests import Request
+
+from farmd.balancing.outliers import PROOF
+from farmd.balancing.tallies import Symptom, Votes, Window
+from farmd.base.clock import boot_ns
+from farmd.base.shared import SharedAnswer
+from farmd.base.waiting import to_next
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.balancing import LoadBalancing
+from farmd.daemon.network.busiest import SAMPLE_S, busiest_clients
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
+from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.filter.meter import TrafficMeter
+from farmd.model.answers import BusiestClients, TrafficHistoryData
+from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
+from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
+
+
+class TrafficMonitor(Controller):
+    """Reads the meter's counters once a second."""
+
+    name = "traffic"
+    every_s = 1.0
+
+    def __init__(self, config: FarmConfig, balancing: LoadBalancing) -> None:
+        super().__init__()
+        self.routes = (
+            ApiRoute("/v1/traffic/history", "TrafficHistory", self._history),
+            ApiRoute("/v1/traffic/clients", "BusiestClients", self._busiest),
+        )
+        self._config = config
+        self._balancing = balancing
+        self._groups = {group.name: group.index for group in config.groups}
+        self._services = {rule.index: config.groups[rule.group].name for rule in config.rules}
+        self._file = StateFile(config.run_dir / "traffic.json", list(map(TrafficRecorder, STEPS_S)), _decode, _encode)
+        self._recorders = self._file.read()
+        self._logged = Counter[str]()
+        self._sample = SharedAnswer(lambda: asyncio.to_thread(busiest_clients, config), SAMPLE_S / 2)
+        self.ledger = TrafficLedger(self._services, self._recorders)
+
+    async def run(self) -> None:
+        """Take steps until cancelled. Then save the history: farmd restarts for each change of the configuration."""
+        with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
+            try:
+                await super().run()
+            finally:
+                self._file.try_write(self._recorders)
+
+    async def step(self) -> StepResult:
+        """Take a reading."""
+        logged = self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
+        self.ledger.add(boot_ns() / 1e9, self._meter.totals(self._services), logged - self._logged)
+        self._logged = logged
+        return StepResult(again_s=to_next(1.0, 0.5))  # Readings that are too close give no rate.
+
+    async def show(self) -> ControllerStatus:
+        """The last seconds of each service that has clients."""
+        return ControllerStatus([one | {"clients": self._clients(one["service"])} for one in self.ledger.recent()])
+
+    def _clients(self, service: str) -> dict[str, list[int]]:
+        """Return how the clients of the last seconds have fared; on a quiet site, those of the last minute."""
+        tallies = self._balancing.tallies(self._groups[service])
+        seconds, minute = (max(one[at].total for one in tallies) for at in (Window.SECONDS, Window.MINUTE))
+        window = Window.SECONDS if seconds >= min(PROOF.clients, minute / 2) else Window.MINUTE
+        votes = {symptom: tallies[symptom][window] for symptom in Symptom}
+        # The meter counts a refused connection as a failure, too. At a floating VIP, every port scan makes those.
+        bad, total = votes[Symptom.ERROR]
+        refused = max(0, bad - round(self._recorders[0].count(service, boot_ns() / 1e9, CLIENTS_S).errors))
+        votes[Symptom.ERROR] = Votes(bad - refused, total - refused)
+        return {symptom.name.lower(): list(one) for symptom, one in votes.items() if one.total}
+
+    async def _history(self, request: Request) -> TrafficHistoryData:
+        """The last `seconds` of each service, or of the one `service`."""
+        query = Query(request, {"seconds", "service"})
+        seconds = query.number("seconds", int, POINTS * STEPS_S[0], low=1, high=POINTS * STEPS_S[-1])
+        recorder = next(one for one in self._recorders if seconds <= POINTS * one.step_s)
+        return recorder.as_data(boot_ns() / 1e9, seconds, request.query_params.get("service"))
+
+    async def _busiest(self, request: Request) -> BusiestClients:
+        """Sample the packets for a second."""
+        Query(request, set())
+        return {"clients": await self._sample.get()}
+
+
+def _decode(text: str) -> list[TrafficRecorder]:
+    return [TrafficRecorder(step_s, packed) for step_s, packed in zip(STEPS_S, json.loads(text), strict=True)]
+
+
+def _encode(recorders: list[TrafficRecorder]) -> str:
+    return json.dumps([one.packed() for one in recorders])

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Judges a service by what its real clients get on all nodes. Pure.
+
+Balancing reports a node only if it lowers that node's share. This finds the rest: errors on all nodes, and a slow node
+that keeps its clients. It counts clients and not requests, so one busy client cannot outweigh the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from farmd.balancing.outliers import PROOF, RELAPSE, find_evidence
+from farmd.balancing.tallies import Symptom, Votes, pooled, timeless
+from farmd.findings.catalogue.balancing import (
+    CLIENTS_GET_ERRORS,
+    FEW_CLIENTS_GET_ERRORS,
+    NODE_FAILS_CLIENTS,
+    NODE_SLOW,
+    NODE_SLOW_WITH_SHARE,
+    SHARE_RETURNING,
+)
+from farmd.findings.finding import Finding
+from farmd.model.traffic import WITH_SESSIONS
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, ProblemData
+
+_MOST = 0.5
+_NEARLY_ALL = 0.9
+_LEAST_ERRORS = 5
+"""The errors within ten seconds that are worth a warning, however few clients have got them."""
+
+
+class ServiceClients:
+    """The recent clients of one service, on the nodes that still get new ones."""
+
+    def __init__(self, name: str, statuses: Mapping[str, FarmStatus]) -> None:
+        self._name = name
+        self._statuses = statuses
+        self._traffic = {
+            node: one
+            for node, status in statuses.items()
+            for one in status.get("traffic", ())
+            if one["service"] == name and _has_share(status, name)
+        }
+        self._votes = {
+            node: [Votes(*one.get("clients", {}).get(symptom.name.lower(), ())) for symptom in Symptom]
+            for node, one in self._traffic.items()
+        }
+
+    @property
+    def are_served(self) -> bool:
+        """Whether there are clients, and most of them get good answers."""
+        errors = self._errors(self._votes)
+        unanswered = pooled(self._votes.values())[Symptom.UNANSWERED]
+        return errors.total > 0 and errors.fraction < _MOST and unanswered.fraction < _MOST
+
+    @property
+    def all_fail(self) -> bool:
+        """Whether many clients get errors, and hardly one gets anything else."""
+        errors = self._errors(self._votes)
+        return errors.bad >= PROOF.clients and errors.fraction >= _NEARLY_ALL
+
+    def problems(self) -> Iterator[ProblemData]:
+        """Yield what is wrong on the nodes that do not report it themselves."""
+        nodes = [node for node in self._votes if self.all_fail or not self._is_shedding(node)]
+        failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
+        errors = self._errors(failing)
+        is_sure = errors.bad >= PROOF.clients
+        if is_sure or sum(self._traffic[node]["errors"] for node in failing) >= _LEAST_ERRORS:
+            kind = CLIENTS_GET_ERRORS if is_sure else FEW_CLIENTS_GET_ERRORS
+            yield _about(failing, kind(group=self._name, serving=failing, failed=errors.bad, clients=errors.total))
+        for node in nodes:
+            if node not in failing and (found := self._slowness(node)):
+                yield _about([node], found)
+
+    def _slowness(self, node: str) -> Finding | None:
+        lateness = [one if at < Symptom.UNANSWERED else Votes() for at, one in enumerate(self._votes[node])]
+        others = pooled(votes for peer, votes in self._votes.items() if peer != node)
+        if (evidence := find_evidence(timeless(lateness), [timeless(others)], RELAPSE)) is None:
+            return None
+        status = self._statuses[node]
+        is_fixed = all(one["group"] != self._name for one in status.get("balancing", ()))
+        has_sessions = any(one["group"] == self._name and one["affinity"] in WITH_SESSIONS for one in status["rules"])
+        return NODE_SLOW_WITH_SHARE(
+            server=node,
+            group=self._name,
+            cause=evidence.text,
+            is_fixed=is_fixed and not has_sessions,
+            has_sessions=has_sessions,
+        )
+
+    def _errors(self, nodes: Iterable[str]) -> Votes:
+        """Under TLS the kernel takes every answer for a good one, so the log counts if it shows more errors."""
+        votes = pooled(self._votes[node] for node in nodes)
+        return max(votes[Symptom.ERROR], votes[Symptom.LOGGED_ERROR])
+
+    def _is_shedding(self, node: str) -> bool:
+        own = (one for one in self._statuses[node]["problems"] if one.get("module") == self._name)
+        return any(kind.matches(one) for one in own for kind in (NODE_SLOW, NODE_FAILS_CLIENTS, SHARE_RETURNING))
+
+
+def _has_share(status: FarmStatus, group: str) -> bool:
+    shares = (share for member in status["members"] if member["self"] for share in member["groups"])
+    return status["lease"]["valid"] and any(share["group"] == group and share["buckets"] for share in shares)
+
+
+def _about(nodes: list[str], finding: Finding) -> ProblemData:
+    return finding.as_problem() | {"reported_by": nodes, "about": nodes}

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Traffic over time: what a node records, and what a viewer remembers of all nodes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from farmd.model.answers import TrafficHistoryData
+
+ALL_SERVICES = ""
+"""The name under which a history has the sum of all services."""
+POINTS = 180
+STEPS_S = (5, 120)
+"""So the two histories of a node go back 15 minutes and 6 hours."""
+
+
+class TrafficPoint(NamedTuple):
+    """The traffic of one step. A recorder holds counts, and gives out rates a second."""
+
+    requests: float = 0
+    size_bytes: float = 0
+    errors: float = 0
+    waited_s: float = 0
+
+    @property
+    def response_s(self) -> float | None:
+        """The mean response time; None without an answer."""
+        return self.waited_s / self.requests if self.requests else None
+
+
+TrafficSeries = Sequence[TrafficPoint | None]
+"""Oldest first. The last point is of now, and None is unknown."""
+
+
+def sum_of_points(points: Iterable[TrafficPoint]) -> TrafficPoint:
+    """Add points up."""
+    return TrafficPoint(*map(sum, zip(*points, strict=True)))
+
+
+def sum_of_series(series: Iterable[TrafficSeries]) -> TrafficSeries:
+    """Add the series of several nodes up."""
+    moments = zip_longest(*(one[::-1] for one in series))
+    return [sum_of_points(filter(None, points)) if any(points) else None for points in moments][::-1]
+
+
+class TrafficRecorder:
+    """One node's last `POINTS` steps. An idle service takes no memory."""
+
+    def __init__(self, step_s: int, packed: Sequence[Any] = ()) -> None:
+        """Continue what `packed` has returned. Raises ValueError, TypeError or AttributeError for anything else."""
+        self.step_s = step_s
+        self._steps = {
+            int(number): (float(seconds), {name: TrafficPoint(*map(float, one)) for name, one in points.items()})
+            for number, seconds, points in packed
+        }
+
+    def add(self, now_s: float, seconds: float, counts: Mapping[str, TrafficPoint]) -> None:
+        """Record each service's traffic in the `seconds` before `now_s`."""
+        number = int(now_s // self.step_s)
+        if number not in self._steps:
+            self._steps = {old: step for old, step in self._steps.items() if number - POINTS <= old < number}
+        measured_s, points = self._steps.get(number, (0.0, {}))
+        for name, count in counts.items():
+            for key in (name, ALL_SERVICES):
+                points[key] = sum_of_points((points.get(key, TrafficPoint()), count))
+        self._steps[number] = (measured_s + seconds, points)
+
+    def count(self, service: str, now_s: float, seconds: int) -> TrafficPoint:
+        """Return a service's counts in the steps that cover the last `seconds`."""
+        numbers = range(int((now_s - seconds) // self.step_s), int(now_s // self.step_s) + 1)
+        return sum_of_points(self._steps[one][1].get(service, TrafficPoint()) for one in numbers if one in self._steps)
+
+    def as_data(self, now_s: float, seconds: int, service: str | None = None) -> TrafficHistoryData:
+        """Return the completed steps of the last `seconds`, of one service or of each."""
+        end = int(now_s // self.step_s)
+        first = max(end - seconds // self.step_s, min(self._steps, default=end))
+        steps = [self._steps.get(number) for number in range(first, end)]
+        names = {ALL_SERVICES}.union(*(step[1] for step in steps if step)) if service is None else {service}
+
+        def rates(name: str, measured_s: float, points: Mapping[str, TrafficPoint]) -> list[float]:
+            return [float(f"{count / measured_s:.4g}") for count in points.get(name, TrafficPoint())]
+
+        series = {name: [rates(name, *step) if step else None for step in steps] for name in sorted(names)}
+        return {"step_seconds": self.step_s, "services": series}
+
+    def packed(self) -> list[Any]:
+        """Return all steps as JSON values."""
+        return [(number, *step) for number, step in self._steps.items()]
+
+
+class ClusterHistory:
+    """The last history that each node has given. That of a dead node stays, and moves into the past."""
+
+    def __init__(self) -> None:
+        self._given: dict[str, tuple[float, TrafficHistoryData]] = {}
+
+    def note(self, node: str, history: TrafficHistoryData, now_s: float) -> None:
+        """Take a node's answer."""
+        self._given[node] = (now_s, history)
+
+    def of(self, service: str) -> dict[str, TrafficSeries]:
+        """Return a service's series by node."""
+        given = dict(self._given)
+        newest_s = max((at_s for at_s, _ in given.values()), default=0.0)
+        found: dict[str, TrafficSeries] = {}
+        for node, (at_s, history) in given.items():
+            services = history["services"]
+            points = services.get(service) or [one and [0.0] for one in services.get(ALL_SERVICES, ())]
+            known = [TrafficPoint(*one[: len(TrafficPoint._fields)]) if one else None for one in points]
+            missed = min(POINTS, int((newest_s - at_s) // history["step_seconds"]))
+            found[node] = [*known, *[None] * missed][-POINTS:]
+        return found

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One node's traffic by service: the totals since farmd began, the last seconds, and the history. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
+from farmd.traffic.history import TrafficPoint, TrafficRecorder
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ServiceTrafficData
+
+RECENT_READINGS = 10
+"""With one reading a second, figures are means of ten seconds."""
+CLIENTS_S = 64
+"""For so long a client counts as recent: the longest window of `farmd.balancing.tallies`."""
+_LOG_DELAY_S = 10.0
+
+
+class TrafficLedger:
+    """Turns readings of the meter's counters into figures."""
+
+    def __init__(self, services: Mapping[int, str], recorders: Sequence[TrafficRecorder]) -> None:
+        """`services` has the service of each rule, by the rule's index."""
+        self._services = services
+        self._recorders = recorders
+        self._rules: Mapping[int, RuleTraffic] = {}
+        self._readings: deque[tuple[float, Mapping[str, RuleTraffic]]] = deque(maxlen=RECENT_READINGS + 1)
+        self._began_s = 0.0
+        self._active_s: dict[str, float] = {}
+        self._unlogged: dict[str, tuple[float, int]] = {}
+        """The errors that the kernel has counted and no log has shown yet, with the time of the last."""
+
+    def add(self, now_s: float, rules: Mapping[int, RuleTraffic], logged_errors: Mapping[str, int]) -> None:
+        """Take the counters of all rules, and the errors that access logs have shown since the last reading."""
+        before = self._rules
+        self._rules = rules
+        if not self._readings:
+            totals = dict.fromkeys(self._services.values(), NO_TRAFFIC)
+            for index, name in self._services.items():
+                totals[name] += RuleTraffic(waiting=rules[index].waiting)
+            self._began_s = now_s
+            self._readings.append((now_s, totals))
+            return
+        news = dict.fromkeys(logged_errors, NO_TRAFFIC)
+        for index, name in self._services.items():
+            if rules[index] is not before[index] and rules[index] != before[index]:
+                news[name] = news.get(name, NO_TRAFFIC) + rules[index] - before[index]
+        last_s, last = self._readings[-1]
+        totals = dict(last)
+        points = {}
+        for name, new in news.items():
+            errors = self._errors(name, now_s, new.errors, logged_errors.get(name, 0))
+            totals[name] += replace(new, errors=errors)
+            points[name] = TrafficPoint(sum(new.answers), new.bytes_in + new.bytes_out, errors, new.waited_us / 1e6)
+            self._active_s[name] = now_s
+        self._readings.append((now_s, totals))
+        for recorder in self._recorders:
+            recorder.add(now_s, now_s - last_s, points)
+
+    def totals(self) -> list[ServiceTrafficData]:
+        """Return each service's traffic since the first reading."""
+        now_s, totals = self._readings[-1] if self._readings else (0.0, {})
+        return [one.as_data(name, now_s - self._began_s) for name, one in totals.items()]
+
+    def recent(self) -> list[ServiceTrafficData]:
+        """Return the last seconds of each service that has recent clients."""
+        if len(self._readings) < 2:
+            return []
+        first_s, first = self._readings[0]
+        now_s, totals = self._readings[-1]
+        return [
+            replace(totals[name] - first[name], waiting=totals[name].waiting).as_data(name, now_s - first_s)
+            for name, active_s in self._active_s.items()
+            if now_s - active_s <= CLIENTS_S or totals[name].waiting
+        ]
+
+    def _errors(self, service: str, now_s: float, counted: int, logged: int) -> int:
+        """Return the new errors. One in plain HTTP is counted by the kernel, and stands in the log a little later."""
+        at_s, unlogged = self._unlogged.get(service, (now_s, 0))
+        unlogged = counted + (unlogged if now_s - at_s <= _LOG_DELAY_S else 0)
+        self._unlogged[service] = (now_s if counted else at_s, max(0, unlogged - logged))
+        return counted + max(0, logged - unlogged)

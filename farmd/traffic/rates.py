@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The traffic of the last seconds as rates, and as text. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.model.traffic import WAITS_MS
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ServiceTrafficData
+
+
+@dataclass(frozen=True, slots=True)
+class TrafficRates:
+    """A service's traffic on one node or on several. The names are keys of `farmctl --json top`."""
+
+    connections_per_second: float
+    requests_per_second: float
+    """Those that got an answer."""
+    bytes_in_per_second: float
+    bytes_out_per_second: float
+    errors_per_second: float
+    resets_per_second: float
+    waiting: int
+    response_mean_seconds: float | None
+    response_p95_seconds: float | None
+
+    @property
+    def bytes_per_second(self) -> float:
+        """In both directions."""
+        return self.bytes_in_per_second + self.bytes_out_per_second
+
+    @property
+    def error_ratio(self) -> float | None:
+        """Errors by answers. A log has each stream of HTTP/2, so it may show more errors than the meter has answers."""
+        whole = max(self.requests_per_second, self.errors_per_second)
+        return self.errors_per_second / whole if whole else None
+
+    def share_of(self, whole: TrafficRates) -> float | None:
+        """Return its part of the requests of `whole`. Without any, as with UDP, that of the bytes from clients."""
+        if whole.requests_per_second:
+            return self.requests_per_second / whole.requests_per_second
+        return self.bytes_in_per_second / whole.bytes_in_per_second if whole.bytes_in_per_second else None
+
+
+def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
+    """Add up what nodes have measured."""
+    by_node = ([count / one["seconds"] for count in one["answers_by_time"]] for one in parts)
+    answers = [sum(rates) for rates in zip(*by_node, strict=False)]
+    requests = sum(answers)
+    waited_s = sum(one["response_seconds"] / one["seconds"] for one in parts)
+    return TrafficRates(
+        connections_per_second=sum(one["connections"] / one["seconds"] for one in parts),
+        requests_per_second=requests,
+        bytes_in_per_second=sum(one["bytes_in"] / one["seconds"] for one in parts),
+        bytes_out_per_second=sum(one["bytes_out"] / one["seconds"] for one in parts),
+        errors_per_second=sum(one["errors"] / one["seconds"] for one in parts),
+        resets_per_second=sum(one["resets"] / one["seconds"] for one in parts),
+        waiting=sum(one["waiting"] for one in parts),
+        response_mean_seconds=waited_s / requests if requests else None,
+        response_p95_seconds=_quantile_s(answers, 0.95) if requests else None,
+    )
+
+
+def _quantile_s(answers: Sequence[float], quantile: float) -> float:
+    """Interpolate within the histogram's bucket, as Prometheus's `histogram_quantile` does."""
+    left = quantile * sum(answers)
+    for low_ms, high_ms, count in zip((0, *WAITS_MS), WAITS_MS, answers, strict=False):
+        if count >= left:
+            return (low_ms + (high_ms - low_ms) * left / count) / 1000
+        left -= count
+    return WAITS_MS[-1] / 1000
+
+
+def count_text(value: float, gap: str = "", unit: str = "") -> str:
+    """Return a number in at most four characters, such as `0.3`, `812` or `12k`. `gap` stands before the unit."""
+    prefixes = iter("kMGTP")
+    prefix = ""
+    while value >= 999.5:
+        value /= 1000
+        prefix = next(prefixes)
+    return f"{value:.{int(0 < value < 9.95)}f}{gap}{prefix}{unit}".rstrip()
+
+
+def time_text(seconds: float | None, gap: str = "") -> str:
+    """Return a response time, such as `0.4ms`, `21ms` or `1.2s`; "" for None."""
+    if seconds is None:
+        return ""
+    return count_text(max(0.1, 1000 * seconds), gap, "ms") if seconds < 0.9995 else count_text(seconds, gap, "s")
+
+
+def percent_text(ratio: float | None, gap: str = "") -> str:
+    """Return a ratio in whole percent; "" for None. A few errors never read as 0%."""
+    if ratio is None:
+        return ""
+    return f"<1{gap}%" if 0 < ratio < 0.01 else f"{100 * ratio:.0f}{gap}%"
