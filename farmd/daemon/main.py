@@ -44,6 +44,7 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
+from farmd.daemon.network.survey import SurveyRoutes
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
 from farmd.daemon.runtime.context import Ending
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -189,6 +190,7 @@ def _daemon(
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
     daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
     daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
+    daemon.add(SurveyRoutes())
     daemon.add(ServerLoad(server.state_dir))
     is_news = not arguments.has_left_the_farm  # After a leave, farmd has only restarted itself.
     folder_, names = server.state_dir / "mirrors", ServerNames(server.name, members)

@@ -7,24 +7,30 @@ A floating VIP is at its owner's own MAC address, as under keepalived. So client
 2. They get their VIPs. That node now has each VIP twice, and the filter lets its clients in.
 3. keepalived stops, the backups first.
 4. The modules get their hooks and failback.
+5. All that answered at the VIPs after step 1 must answer again.
+
+The farm of an LVS director's real servers cannot share a VIP with that director, so it gets its VIPs only after step 3.
 
 farmd runs no commands for farmctl on other nodes. So a module stops keepalived when it starts, and the other way round.
 """
 
 from __future__ import annotations
 
+import json
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import copytree
 from typing import TYPE_CHECKING
 
-from farmd.base.errors import FarmError
-from farmd.base.phrases import listed
+from farmd.base.errors import FarmError, NotFound
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.phrases import listed, some_of
 from farmd.config.farm import reader
-from farmd.config.keepalived.folder import ImportRecord, read_import
+from farmd.config.keepalived.folder import read_import
 from farmd.config.module import store
 from farmd.config.module.folder import MODULES
 from farmd.config.module.reader import MODULE_FILE
@@ -39,54 +45,81 @@ from farmd.findings.catalogue.keepalived import (
     KEEPALIVED_NOT_SWITCHED,
     LINES_ARE_LOST,
     NOT_GIVEN_BACK,
+    TAKE_OVER_LOSES,
     TAKE_OVER_REVISION_LATE,
     TAKE_OVER_UNSERVED,
 )
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
+from farmd.operations.directors import start_directors, stop_directors
 from farmd.operations.module_change import is_managed, refuse_other_edits
 from farmd.operations.operator import Operator
-from farmd.operations.progress import Progress, Steps, done, wait
+from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.vip_survey import Ports, VipAnswers, VipSurvey
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
 
-STOP, START = "systemctl disable --now keepalived", "systemctl enable --now keepalived"
+_STOP = "systemctl disable --now keepalived"
+_START = "systemctl enable --now keepalived"
+_NOTES = "take-over.json"
 _SWITCH = "keepalived-off"
 _HOLDS = "keepalived-has-vip"
 _WITHIN_S = 30.0
 _WATCH_S = (3.0, 15.0)
 """The least and the most time for which the modules must serve without keepalived."""
-_STOP_SCRIPT = """#!/bin/sh
+_STOP_KEEPING_ROUTES = """#!/bin/sh
 # keepalived removes its routes. They are put back at once, because hooks come only with the last step.
 for family in 4 6; do ip -$family route save table all proto 18 >"$SAFEUSERVAR/routes$family"; done
 ( {command} ) || exit
 for family in 4 6; do ip -$family route restore <"$SAFEUSERVAR/routes$family"; done
 exit 0
 """
+"""For the modules that release f4aa1ade has imported: they have hooks in place of routes."""
 
 
 @dataclass(frozen=True, slots=True)
 class TakeOverOptions:
-    """`folder` is what the import has written. The commands stop and start keepalived on a node."""
+    """`folder` is what the import has written. The commands stop and start keepalived; `VipSurvey` takes the ports."""
 
     folder: Path
-    stop: str = STOP
-    start: str = START
+    stop: str = ""
+    start: str = ""
     force: bool = False
+    added: Ports = frozenset()
+    ignored: Ports = frozenset()
 
 
-def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[None]:
-    """Put the imported modules in keepalived's place. Run again after an interruption, it goes on."""
+@dataclass(frozen=True, slots=True)
+class _Beginning:
+    """What can be found out only while keepalived runs. It is kept in the import's folder until the take-over ends."""
+
+    has_directors: bool = False
+    """keepalived runs outside of the cluster."""
+    answers: VipAnswers | None = None
+
+
+def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> VipSurvey:
+    """Return a survey of the floating VIPs that the cluster has taken over."""
+    names = read_import(wanted.folder).modules
+    now = reader.load(config)
+    modules = [one for one in now.modules if one.name in names and one.floating and not _is_quiet(one)]
+    return VipSurvey(cluster, [node.name for node in now.nodes], modules, wanted.added, wanted.ignored)
+
+
+def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[str]:
+    """Put the imported modules in keepalived's place, and return what has come of it. Run again, it goes on."""
     record = read_import(wanted.folder)
     modules = [review(wanted.folder / name, lambda _: None) for name in record.modules]
     if record.lost and not wanted.force:
         raise LINES_ARE_LOST.error(places=listed(record.lost[:8]))
-    _refuse_unfit(cluster, config, record, modules)
-    vips = listed([str(vip) for module in modules for vip in module.vips])
-    if not operator.yes:
-        operator.agree(f"Take {vips} over, and stop keepalived on {listed(record.nodes)}?")
+    _refuse_unfit(cluster, config, modules)
     work = _TakeOver(cluster, config, wanted, modules, record.nodes)
+    servers = yield from work.find_keepalived()
+    vips = some_of(list(dict.fromkeys(str(vip) for module in modules for vip in module.vips)), 8)
+    if not operator.yes:
+        cost = "" if all(one.floating for one in modules) else " Most open connections of virtual servers will end."
+        operator.agree(f"Take {vips} over, and stop keepalived on {listed(servers)}?{cost}")
     try:
         owners = yield from work.forward()
     except (FarmError, KeyboardInterrupt) as error:
@@ -102,11 +135,13 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
         if not isinstance(error, FarmError):
             raise
         raise GIVEN_BACK.error(cause=cause, remedy=error.next_step.rstrip(".")) from error
-    places = listed([f"{name} is on {node}" for name, node in owners.items()])
-    yield done(f"farmd serves {vips}: {places}. keepalived is stopped; its files are as they were")
+    places = "; ".join(f"{name} is on {node}" for name, node in owners.items())
+    if work.has_directors:
+        return f"farmd serves {vips}: {places}. See that keepalived stays off on the directors"
+    return f"farmd serves {vips}: {places}. keepalived is stopped; its files are as they were"
 
 
-def _refuse_unfit(cluster: Clients, config: Path, record: ImportRecord, modules: Sequence[ModuleConfig]) -> None:
+def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig]) -> None:
     if not is_managed(config):
         remedy = "Run it on a node of a cluster that `farmctl init` has made"
         raise CANNOT_TAKE_OVER.error(cause="this server cannot change the files of other nodes", remedy=remedy)
@@ -114,9 +149,9 @@ def _refuse_unfit(cluster: Clients, config: Path, record: ImportRecord, modules:
     now = reader.load(config)
     known = {module.name: module for module in now.modules}
     for module in modules:
-        is_ours = module.name not in known or any(check.name == _HOLDS for check in known[module.name].checks)
-        if not is_ours or not (module.floating and module.vips):
-            cause = f"module {module.name} {'has no floating VIP' if is_ours else 'exists already'}"
+        is_ours = module.name not in known or _is_quiet(known[module.name])
+        if not is_ours or not module.vips or module.has_one_owner != module.floating:
+            cause = f"module {module.name} {'has no floating or shared VIP' if is_ours else 'exists already'}"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy=f"See `farmctl module status`, and {module.file}")
         store.fit(config, module.folder, {})
     for node in now.nodes:
@@ -129,46 +164,142 @@ class _TakeOver:
     def __init__(
         self, cluster: Clients, config: Path, wanted: TakeOverOptions, modules: list[ModuleConfig], nodes: list[str]
     ) -> None:
-        self._cluster, self._config, self._wanted, self._modules, self._nodes = cluster, config, wanted, modules, nodes
+        self._cluster = cluster.patient(_WITHIN_S)
+        self._config = config
+        self._wanted = wanted
+        self._modules = modules
+        self._floating = [one for one in modules if one.floating]
+        self._farms = [one for one in modules if not one.floating]
+        self._everyone = [node.name for node in reader.load(config).nodes]
+        self._nodes = nodes
+        """Where keepalived runs."""
+        self._survey = VipSurvey(self._cluster, self._everyone, modules, wanted.added, wanted.ignored)
+        self._farm_survey = replace(self._survey, modules=self._farms)
+        self._notes = wanted.folder / _NOTES
+        self._beginning = _Beginning()
         self._masters: set[str] = set()
         self._has_stopped = self._is_there(_SWITCH)
         """keepalived may be stopped somewhere."""
 
+    @property
+    def has_directors(self) -> bool:
+        """Whether keepalived runs outside of the cluster."""
+        return self._beginning.has_directors
+
+    def find_keepalived(self) -> Steps[list[str]]:
+        """Return the servers on which keepalived will be stopped. Changes nothing."""
+        if self._has_stopped:
+            with suppress(OSError, ValueError, TypeError, KeyError):
+                self._beginning = from_json(_Beginning, json.loads(self._notes.read_text()))
+        elif self._farms:
+            self._beginning = yield from self._find_directors()
+        if self.has_directors:
+            self._nodes = []
+        return self._nodes or ["the directors"]
+
+    def _find_directors(self) -> Steps[_Beginning]:
+        seen = yield from self._farm_survey.ask()
+        for node, data in seen.items():
+            for vip, interface in data["hidden"].items():
+                remedy = f"Add it to lo there, and then take it off {interface}"
+                raise CANNOT_TAKE_OVER.error(cause=f"{node} has {vip} on {interface}", remedy=remedy)
+        vips = {str(vip) for module in self._farms for vip in module.vips}
+        outside = vips.difference(*(data["held"] for data in seen.values()))
+        if unseen := outside.difference(*(data["resolved"] for data in seen.values())):
+            cause = f"no director answers for {min(unseen)} in the nodes' networks"
+            raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Start keepalived, or do without it: `farmctl module add`")
+        self._masters = {node for node, data in seen.items() if data["held"]}
+        if outside and (self._masters or self._floating):
+            cause = f"a director outside of the cluster has {min(outside)}, and the import has other VIPs for the nodes"
+            raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Import that director's file by itself, as DIRECTOR=FILE")
+        return _Beginning(has_directors=bool(outside))
+
     def forward(self) -> Steps[dict[str, str]]:
-        """Returns each module's owner."""
+        """Returns who serves each module."""
         if not self._has_stopped:
-            yield Progress("follow", "adding the modules on the nodes where keepalived has their VIPs")
-            yield from self._apply(
-                [replace(_quiet(one, ModuleAction.WAIT), vips=(), rules=()) for one in self._modules]
-            )
+            yield Progress("follow", "adding the modules without their VIPs")
+            yield from self._apply([_bare(one) for one in self._modules])
             yield from self._owners("See that keepalived runs, and that the module's checks pass on its master")
-            yield Progress("share", "giving them their VIPs, beside keepalived")
+            yield from self._note_answers()
+            if self._floating:
+                yield Progress("share", "giving them their floating VIPs, beside keepalived")
             self._add_switch()
-            yield from self._apply([_quiet(one, ModuleAction.NONE) for one in self._modules])
-        self._masters = set((yield from self._owners("See `farmctl module status`")).values())
+            yield from self._apply(self._beside_keepalived())
+        owners = yield from self._owners("See `farmctl module status`")
+        self._masters.update(owners[one.name] for one in self._floating)
         self._has_stopped = True
         for node in sorted(self._nodes, key=lambda node: node in self._masters):
             yield Progress("stop", f"stopping keepalived on {node}", node)
             yield from self._switch(node, "start")
+        if self._farms and not self._farms_have_vips():
+            if self.has_directors:
+                yield from stop_directors(self._farm_survey, self._wanted.stop)
+            yield Progress("share", "giving the farms their VIPs")
+            yield from self._apply([_quiet(one) for one in self._farms])
         yield from self._watch()
-        yield Progress("finish", "adding hooks and failback")
+        yield Progress("finish", "adding hooks and failback" if self._floating else "finishing the modules")
         yield from self._apply(self._modules, remove=[_SWITCH], as_written=True)
-        return (yield from self._owners("See whether a hook stops the service"))
+        yield from self._compare()
+        owners = yield from self._owners("See whether a hook stops the service")
+        self._forget()
+        return owners
 
     def back(self) -> Steps[None]:
-        """Start keepalived, masters first. The modules serve until it has the VIPs."""
+        """Start keepalived, masters first. Floating VIPs are served until it has them."""
         if self._has_stopped:
-            if not self._is_there(_SWITCH):  # The last step has failed.
-                self._add_switch()
-                yield from self._apply([_quiet(one, ModuleAction.NONE) for one in self._modules])
-                for node in self._nodes:
-                    yield from self._switch(node, "start")
+            had_finished = not self._is_there(_SWITCH)
+            if had_finished:
+                self._add_switch(is_stopped=True)
+            # Linux has no two equal IPv6 routes, so farmd's would keep keepalived's out.
+            modules = [
+                replace(one, routes=tuple(it for it in one.routes if it.is_rule or not it.ip.startswith("-6")))
+                for one in self._beside_keepalived()
+            ]
+            if had_finished or self._farms_have_vips() or modules != self._beside_keepalived():
+                yield from self._apply(modules)
+            for node in self._nodes if had_finished else ():
+                yield from self._switch(node, "start")
             for node in sorted(self._nodes, key=lambda node: node not in self._masters):
                 yield from self._switch(node, "stop")
+            if self.has_directors:
+                yield from start_directors(self._farm_survey, self._wanted.start)
             # keepalived may have no master for the reason for which the modules have no owner.
-            if not (yield from wait(self._is_back, _WITHIN_S, what="keepalived to take the VIPs")):
+            elif not (yield from wait(self._is_back, _WITHIN_S, what="keepalived to take the VIPs")):
                 raise KEEPALIVED_LACKS_VIPS.error()
         yield from self._apply([], remove=[_SWITCH, *(one.name for one in self._modules)])
+        self._forget()
+        if self._has_stopped and self._beginning.answers:
+            with suppress(FarmError):  # keepalived has the VIPs, whatever comes of this.
+                if lost := (yield from self._survey.missing(self._beginning.answers)):
+                    text = f"{some_of(lost)} does not answer under keepalived either now: start its service"
+                    yield Progress("give-back", text, values={"services": lost}, kind="warning")
+
+    def _beside_keepalived(self) -> list[ModuleConfig]:
+        return [*map(_quiet, self._floating), *map(_bare, self._farms)]
+
+    def _farms_have_vips(self) -> bool:
+        names = {one.name for one in self._farms}
+        return any(one.vips for one in reader.load(self._config).modules if one.name in names)
+
+    def _note_answers(self) -> Steps[None]:
+        with suppress(NotFound):  # A node of release f4aa1ade makes no survey.
+            self._beginning = replace(self._beginning, answers=(yield from self._survey.note()))
+        with suppress(OSError):  # Only a take-over that is killed needs the file.
+            self._notes.write_text(json.dumps(to_json(self._beginning)))
+
+    def _forget(self) -> None:
+        with suppress(OSError):
+            self._notes.unlink()
+
+    def _compare(self) -> Steps[None]:
+        if self._beginning.answers is None:
+            yield Progress(
+                "compare", "what answered under keepalived is not known: try the VIPs yourself", kind="warning"
+            )
+            return
+        yield Progress("compare", "comparing what answers at the VIPs with what did under keepalived")
+        if lost := (yield from self._survey.lost(self._beginning.answers)):
+            raise TAKE_OVER_LOSES.error(services=some_of(lost))
 
     def _apply(
         self, modules: Sequence[ModuleConfig], remove: Sequence[str] = (), *, as_written: bool = False
@@ -193,16 +324,20 @@ class _TakeOver:
             there = {one["name"]: len(one["vips"]) for one in client.modules().data["modules"] if one["name"] in ours}
             return now["revision"]["number"] >= made and now["is_in_force"] and there == wanted
 
-        if not (yield from wait(lambda: all(map(has_it, self._nodes)), _WITHIN_S, what="all nodes to follow")):
+        if not (yield from wait(lambda: all(map(has_it, self._everyone)), _WITHIN_S, what="all nodes to follow")):
             raise TAKE_OVER_REVISION_LATE.error(number=made)
 
-    def _add_switch(self) -> None:
+    def _add_switch(self, *, is_stopped: bool = False) -> None:
+        """The module also tells a later run that keepalived may be stopped. `is_stopped`: it is, on all nodes."""
+        stop = "true" if is_stopped or not self._nodes else self._wanted.stop or _STOP
+        start = (self._wanted.start or _START) if self._nodes else "true"
+        script = "#!/bin/sh\n{command}\n" if any(one.routes for one in self._modules) else _STOP_KEEPING_ROUTES
         with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
             folder = Path(temporary) / _SWITCH
             (folder / "bin").mkdir(parents=True)
             (folder / MODULE_FILE).write_text('boot = "off"\n')
-            (folder / "bin" / "start_both").write_text(_STOP_SCRIPT.format(command=self._wanted.stop))
-            (folder / "bin" / "poststop").write_text(f"#!/bin/sh\n{self._wanted.start}\n")
+            (folder / "bin" / "start_both").write_text(script.format(command=stop))
+            (folder / "bin" / "poststop").write_text(f"#!/bin/sh\n{start}\n")
             store.add(self._config, folder)
 
     def _is_there(self, name: str) -> bool:
@@ -230,7 +365,7 @@ class _TakeOver:
             )
 
     def _poll(self, module: ModuleConfig) -> dict[str, ModuleData]:
-        nodes = filter(module.is_on, dict.fromkeys([*self._nodes, *module.priorities]))
+        nodes = (node for node in self._everyone if module.is_on(node) and module.weights.get(node) != 0)
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 
     def _owners(self, step: str) -> Steps[dict[str, str]]:
@@ -240,7 +375,8 @@ class _TakeOver:
 
         def has_owner(module: ModuleConfig) -> bool:
             seen.update(self._poll(module))
-            owners[module.name] = _owner(seen)
+            serving = [node for node, data in seen.items() if data["serving"]]
+            owners[module.name] = _owner(seen) if module.floating else listed(serving)
             return bool(owners[module.name])
 
         for module in self._modules:
@@ -251,7 +387,7 @@ class _TakeOver:
 
     def _watch(self) -> Steps[None]:
         """keepalived's last scripts may have stopped a service, and a stop command may have missed keepalived."""
-        slowest_s = max((one.interval_s * one.fall for module in self._modules for one in module.checks), default=0)
+        slowest_s = max((one.interval_s * one.fall for module in self._floating for one in module.checks), default=0)
         until_s = time.monotonic() + min(max(slowest_s + 1, _WATCH_S[0]), _WATCH_S[1])
         yield Progress("watch", "watching the modules' checks")
         yield from wait(lambda: time.monotonic() > until_s, _WATCH_S[1])
@@ -266,10 +402,20 @@ class _TakeOver:
         return all(_holder(seen) or not _owner(seen) for seen in map(self._poll, self._modules))
 
 
-def _quiet(module: ModuleConfig, action: ModuleAction) -> ModuleConfig:
+def _bare(module: ModuleConfig) -> ModuleConfig:
+    """`module` without VIPs. A floating one runs only where keepalived has its VIP."""
+    quiet = _quiet(module, ModuleAction.WAIT if module.floating else ModuleAction.NONE)
+    return replace(quiet, vips=(), rules=(), routes=())
+
+
+def _is_quiet(module: ModuleConfig) -> bool:
+    return any(check.name == _HOLDS for check in module.checks)
+
+
+def _quiet(module: ModuleConfig, action: ModuleAction = ModuleAction.NONE) -> ModuleConfig:
     """`module` without hooks and failback, and with a check for whether keepalived has its VIP here."""
     command = f"ip -o address show to {module.vips[0]} | grep -qv '^1: lo '"
-    holds = ModuleCheck(CheckKind.COMMAND, _HOLDS, command, CheckPhase.BEFORE, action, 0.5, 5.0, fall=1)
+    holds = ModuleCheck(CheckKind.COMMAND, _HOLDS, command, CheckPhase.BEFORE, action, 1.0, 5.0, fall=1)
     return replace(module, hooks=(), failback=False, failback_delay_s=0.0, checks=(*module.checks, holds))
 
 

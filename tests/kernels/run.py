@@ -129,12 +129,13 @@ def run_in_guest(
     *,
     modules: Sequence[str] = MODULES,
     disk: Path | None = None,
+    devices: Sequence[str] = (),
     accelerator: str = "tcg",
     limit_s: float = LIMIT_S,
     show: Callable[[str], object] = lambda _: None,
 ) -> Result:
     """Run a shell command in the project's folder under `kernel`. `show` gets each line as soon as the guest has
-    written it. The image `disk` is its /dev/vda. Raises CannotRunError."""
+    written it. The image `disk` is its /dev/vda, and `devices` are more options for QEMU. Raises CannotRunError."""
     emulator = shutil.which("qemu-system-x86_64")
     if emulator is None:
         raise CannotRunError("QEMU is missing: make setup, or apt-get install qemu-system-x86")
@@ -145,7 +146,7 @@ def run_in_guest(
     init.unlink()
     cpus = min(2, len(os.sched_getaffinity(0)))
     machine = [emulator, "-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"]
-    machine += ["-m", "2048", "-smp", str(cpus)]
+    machine += ["-m", "2048", "-smp", str(cpus), *devices]
     machine += ["-accel", accelerator, "-cpu", "max", "-kernel", str(kernel.image), "-initrd", str(initrd)]
     # On a busy machine the emulated timer is too late for the kernel's check of it.
     machine += ["-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off farm.folder={ROOT}"]

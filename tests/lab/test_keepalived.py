@@ -1,172 +1,158 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Beside Debian's keepalived: the imported module reacts alike to the same faults, and takes the VIP over."""
+"""Beside Debian's keepalived: the same files and faults give clients the same, and the take-over loses nothing."""
 
 from __future__ import annotations
 
-import subprocess
+import itertools
+import socket
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+import tempfile
+from collections import Counter
+from pathlib import Path
 
 import pytest
 
-from farmd.lab.farm import Farm
-from tests.lab.conftest import MakeFarm
-from tests.lab.floating import FLOATING, NODES, calls, described_on_failure, farmctl_on, hook_script, shell
-from tests.lab.traffic import curl
+from farmd.lab import netns
+from tests.lab.floating import FLOATING, described_on_failure, farmctl_on, shell
+from tests.lab.keepalived import lvs
+from tests.lab.keepalived.director import director
+from tests.lab.keepalived.running import PAIR, Keepalived, Placed, play, undisturbed_client, visitor, who_serves
+from tests.lab.keepalived.scenarios import LABS, block
 
-pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
-
-PAIR = NODES[:2]
-CONF = """
-global_defs {
-    script_user root
-}
-$INTERVAL=1
-include conf.d/*.conf
-vrrp_instance VI_1 {
-    interface eth0
-    virtual_router_id 51
-    @node1 priority 150
-    @node2 priority 120
-    virtual_ipaddress {
-        VIP/24
-    }
-    virtual_routes {
-        10.98.0.0/24 via 10.77.0.254 dev eth0
-    }
-    track_script {
-        alive
-        fast weight -60
-    }
-    notify_master "HOOK 'became master'"
-    notify_fault "HOOK fault"
-    notify HOOK
-}
-"""
-SCRIPTS = """
-~LST(NAME, alive, fast) $SCRIPT
-"""
-SCRIPT = """$SCRIPT= \\
-vrrp_script ${NAME} { \\
-    script "/usr/bin/test ! -e FOLDER/not-${NAME}-${_INSTANCE}" \\
-    interval $INTERVAL \\
-}
-"""
-CLIENT = f"""
-import http.client, select, sys, time
-kept = http.client.HTTPConnection("{FLOATING}", timeout=20)
-def resent():
-    names, values = (line.split() for line in open("/proc/net/snmp") if line.startswith("Tcp:"))
-    return values[names.index("RetransSegs")]
-longest = 0.0
-while not select.select([sys.stdin], [], [], 0.02)[0]:
-    began, before = time.monotonic(), resent()
-    for connection in (kept, http.client.HTTPConnection("{FLOATING}", timeout=20)):
-        connection.request("GET", "/")
-        connection.getresponse().read()
-    if resent() != before:  # Else it has only waited for a processor.
-        longest = max(longest, time.monotonic() - began)
-print(longest)
-"""
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.lab,
+    pytest.mark.long,
+    pytest.mark.timeout(600),
+    pytest.mark.rotates(1, group="keepalived"),
+]
 
 
-class Keepalived:
-    """keepalived on the first two nodes."""
-
-    def __init__(self, farm: Farm) -> None:
-        self.farm, self.folder = farm, farm.lab.plan.directory
-        self.file = self.folder / "keepalived.conf"
-        (self.folder / "conf.d").mkdir()
-        (self.folder / "conf.d" / "scripts.conf").write_text((SCRIPT + SCRIPTS).replace("FOLDER", str(self.folder)))
-        self.file.write_text(CONF.replace("VIP", FLOATING).replace("HOOK", str(hook_script(farm))))
-        own = f"n=node$(ip netns identify | tail -c 2); p={self.folder}/$n"
-        # It must outlive the control group of the script that starts it, as it does under systemd.
-        escape = f"echo 0 >{_own_group()}/cgroup.procs"
-        self.start = f"{own}; {escape}; keepalived -P -f {self.file} -i $n -p $p.pid -r $p-vrrp.pid </dev/null"
-        self.stop = f"{own}; kill $(cat $p.pid); while [ -e $p.pid ]; do sleep 0.05; done"
-        for node in PAIR:
-            shell(farm, node, self.start)
-
-    def holders(self) -> list[str]:
-        return [node for node in PAIR if shell(self.farm, node, f"ip -o address show dev eth0 to {FLOATING}")]
-
-    def runs_on(self) -> list[str]:
-        return [node for node in PAIR if (self.folder / f"{node}.pid").exists()]
-
-    def take_over(self, stop: str) -> subprocess.CompletedProcess[str]:
-        options = ["--yes", "--stop-command", stop, "--start-command", self.start]
-        return farmctl_on(self.farm, "node2", "import", "take-over", str(self.folder / "out"), *options)
+@pytest.fixture
+def open_folder():
+    """One that scripts of any user can reach."""
+    with tempfile.TemporaryDirectory(prefix="farmd-keepalived-", ignore_cleanup_errors=True) as folder:
+        Path(folder).chmod(0o755)
+        yield Path(folder)
 
 
-def _own_group() -> str:
-    from farmd.host import cgroups
-
-    return f"{cgroups.mount()}{cgroups.group_of('self')}"
+def said(done):
+    return " ".join((done.stdout + done.stderr).split())
 
 
-def settle(farm: Farm, node: str) -> None:
-    """Wait until `node` answers, and its last script has run."""
-
-    def is_settled() -> bool:
-        lasts = [[call for call in calls(farm, one) if call.startswith("INSTANCE")][-1:] for one in PAIR]
-        is_told = all(lasts) and [" MASTER " in last[0] for last in lasts] == [one == node for one in PAIR]
-        return is_told and curl(farm, "client1", f"http://{FLOATING}/", "-m", "1")[1] == node
-
-    farm.wait(f"{node} is master", is_settled, seconds=45)
-    farm.wait(
-        "it has the route", lambda: [one for one in PAIR if shell(farm, one, "ip route show 10.98.0.0/24")] == [node]
+def drop(farm, node, port):
+    chain = "add table ip shut; add chain ip shut in { type filter hook input priority 0; }"
+    return (
+        f"ip netns exec {farm.lab.plan.host(node).namespace} nft '{chain}; add rule ip shut in tcp dport {port} drop'"
     )
 
 
-def react_to_faults(farm: Farm) -> list[list[list[str]]]:
-    """For each fault and its end, the script calls of each node. keepalived runs those of one change side by side."""
-    found = []
-    for name in ("not-alive-node1", "not-fast-node1"):
-        flag = farm.lab.plan.directory / name
-        for change, master in ((flag.touch, "node2"), (flag.unlink, "node1")):
-            known = [len(calls(farm, node)) for node in PAIR]
-            change()
-            settle(farm, master)
-            found.append([sorted(calls(farm, node)[first:]) for node, first in zip(PAIR, known, strict=True)])
-    return found
+@pytest.mark.parametrize("lab", LABS)
+def test_clients_fare_alike_under_keepalived_and_after_the_import(open_folder, make_farm, lab):
+    farm = make_farm(console=True, networks=2)
+    numbers = itertools.count()
+    turns = [[Placed(one, next(numbers), farm.lab.plan.name, open_folder) for one in turn] for turn in LABS[lab]]
+    placed = list(itertools.chain(*turns))
+    assert all(one.run(one.scenario.setup) for one in placed)
+    vips = [vip for one in placed for vip in one.vips]
+    keepalived = Keepalived(farm, "".join(one.fill(one.scenario.conf) for one in placed))
+    with described_on_failure(farm), keepalived.running(vips):
+        for turn in turns:
+            play(farm, turn, "keepalived")
+        farm.wait_serving([*PAIR, "node3"], seconds=90)
+        keepalived.import_files()
+        assert keepalived.take_over().returncode == 0
+        assert keepalived.runs_on() == []
+        for turn in turns:
+            play(farm, turn, "farmd")
 
 
-@contextmanager
-def undisturbed_client(farm: Farm) -> Iterator[None]:
-    """A client with one lasting connection, and ever new ones. None is reset, and no lost packet costs a second."""
-    command = farm.lab.command("client2", [sys.executable, "-c", CLIENT])
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-        yield
-        longest_s, _ = client.communicate("", timeout=30)
-    print("the longest wait in seconds:", longest_s)
-    assert client.returncode == 0
-    assert float(longest_s) < 1
-
-
-def test_farmd_takes_over_from_keepalived_and_behaves_alike(make_farm: MakeFarm) -> None:
+def test_a_take_over_goes_back_if_it_loses_a_service_and_a_rehearsal_finds_a_bad_standby(make_farm):
     farm = make_farm(console=True)
-    with described_on_failure(farm):
-        keepalived = Keepalived(farm)
-        settle(farm, "node1")
-        expected = react_to_faults(farm)
-        assert expected[2][0] == ["INSTANCE VI_1 BACKUP 90"]
+    lines = ("interface eth0", "virtual_router_id 51", "@node1 priority 150", "nopreempt")
+    routes = block("virtual_routes", "10.98.0.0/24 dev eth0", "fd98::/64 dev eth0")
+    keepalived = Keepalived(farm, block("vrrp_instance front", *lines, routes, block("virtual_ipaddress", FLOATING)))
+    pid = keepalived.folder / "udp.pid"
+    listen = "import signal, socket; s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('', 514)); signal.pause()"
+    shell(farm, "node1", f'{sys.executable} -c "{listen}" >/dev/null 2>&1 & echo $! >{pid}')
 
-        files = [f"{node}={keepalived.file}" for node in PAIR]
-        imported = farmctl_on(farm, "node2", "import", "keepalived", *files, "-o", str(keepalived.folder / "out"))
-        assert imported.returncode == 0, imported.stderr
+    def is_given_back(done):
+        assert "keepalived runs as before" in said(done)
+        assert (keepalived.runs_on(), farm.lab.api("node1").modules().data["modules"]) == (PAIR, [])
+        assert len(shell(farm, "node1", "ip -4 route show proto 18; ip -6 route show proto 18").splitlines()) == 2
+        return done.returncode != 0
 
-        with undisturbed_client(farm):
-            failed = keepalived.take_over(f"ip netns identify | grep -q n2 && {{ {keepalived.stop}; }}")
-            print(failed.stderr)
-        assert "keepalived runs as before" in " ".join(failed.stderr.split())
-        assert (keepalived.runs_on(), keepalived.holders()) == (PAIR, ["node1"])
-        assert farm.lab.api("node1").modules().data["modules"] == []
+    with described_on_failure(farm), keepalived.running([FLOATING]):
+        keepalived.import_files()
+        with undisturbed_client(farm, FLOATING):
+            assert is_given_back(
+                keepalived.take_over(stop=f"ip netns identify | grep -q n2$ && {{ {keepalived.stop}; }}")
+            )
+            lossy = keepalived.take_over(stop=f"kill $(cat {pid}); {drop(farm, 'node1', 81)}; {keepalived.stop}")
+            assert is_given_back(lossy)
+            assert f"{FLOATING} 514/udp and {FLOATING} 81/tcp: it answered under keepalived" in said(lossy)
+            shell(farm, "node1", "nft delete table ip shut")
+            shell(farm, "node2", drop(farm, "node2", 81))
+            assert keepalived.take_over().returncode == 0
+        assert keepalived.runs_on() == []
 
-        with undisturbed_client(farm):
-            done = keepalived.take_over(keepalived.stop)
-            assert done.returncode == 0, done.stderr
-        assert (keepalived.runs_on(), keepalived.holders()) == ([], [])
-        settle(farm, "node1")
-        farm.wait("the backup is told", lambda: calls(farm, "node2")[-1] == "INSTANCE VI_1 BACKUP 120")
-        assert react_to_faults(farm) == expected
+        rehearse = ("import", "rehearse", str(keepalived.folder / "out"), "--yes")
+        failed = farmctl_on(farm, "node1", *rehearse)
+        assert f"{FLOATING} 81/tcp: it did not answer after the move to node2" in said(failed)
+        farm.wait("the VIP is back", lambda: who_serves(farm, FLOATING, 81) == "node1")
+        passed = farmctl_on(farm, "node1", *rehearse, "--ignore-port", "81")
+        assert passed.returncode == 0, passed.stderr
+        assert who_serves(farm, FLOATING) == "node1"
+
+
+def play_lvs(farm):
+    def has_share(port, share):
+        kind = socket.SOCK_DGRAM if port == lvs.DATAGRAMS else socket.SOCK_STREAM
+        asked = (who_serves(farm, lvs.VIP, port, kind=kind) for _ in range(200))
+        served = Counter(itertools.takewhile(PAIR.__contains__, asked))
+        print(port, dict(served))
+        return served.total() == 200 and abs(served["node1"] / 200 - share) <= share / 8
+
+    for command, shares in lvs.STEPS:
+        shell(farm, "node1", command.replace("HEALTH", str(farm.lab.plan.directory / "health-node1")))
+        for port, share in shares.items():
+            farm.wait(f"node1 has {share} of port {port}", lambda: has_share(port, share), seconds=60)  # noqa: B023
+    sources = [str(one.ip) for one in farm.lab.plan.host("client1").addresses if one.version == 4]
+    for port in (lvs.BY_SOURCE, lvs.PERSISTENT):
+        nodes = {frozenset(who_serves(farm, lvs.VIP, port, source) for _ in range(4)) for source in sources}
+        assert nodes == {frozenset([node]) for node in PAIR}
+
+
+def test_the_real_servers_of_an_lvs_director_serve_alike_without_it(make_farm):
+    farm = make_farm(console=True, clients=1, client_addresses=50)
+    folder = farm.lab.plan.directory
+    for node in PAIR:
+        (folder / f"health-{node}").write_text("200 well")
+        shell(farm, node, f"sysctl net.ipv4.conf.all.arp_ignore=1; ip address add {lvs.VIP}/32 dev lo")
+        server = [sys.executable, "-c", lvs.REAL_SERVER, node, str(folder / f"health-{node}")]
+        netns.start_detached(farm.lab.plan.host(node).namespace, server, log=folder / "real-servers.log")
+    with described_on_failure(farm), director(farm, lvs.CONF) as (file, orders):
+
+        def take_over(stop):
+            commands = ("--stop-command", stop, "--start-command", f"nft delete table ip shut; echo start >{orders}")
+            done = farmctl_on(farm, "node1", "import", "take-over", str(folder / "out"), "--yes", *commands)
+            print(done.stdout, done.stderr)
+            return done
+
+        farm.wait("the director serves", lambda: who_serves(farm, lvs.VIP, lvs.EQUAL), seconds=180)
+        play_lvs(farm)
+        imported = farmctl_on(farm, "node1", "import", "keepalived", f"director={file}", "-o", str(folder / "out"))
+        print(imported.stdout, imported.stderr)
+
+        with visitor(farm, lvs.VIP, lvs.WEIGHTED):
+            lossy = take_over("; ".join([*(drop(farm, node, lvs.EQUAL) for node in PAIR), f"echo stop >{orders}"]))
+        assert f"{lvs.VIP} {lvs.EQUAL}/tcp: it answered under keepalived" in said(lossy)
+        assert "keepalived runs as before" in said(lossy)
+        shell(farm, "node2", "nft delete table ip shut")
+        farm.wait("the director serves again", lambda: who_serves(farm, lvs.VIP, lvs.EQUAL))
+
+        with visitor(farm, lvs.VIP, lvs.WEIGHTED) as answers:
+            assert take_over(f'echo "{lvs.MUTE}" >{orders}').returncode == 0
+        assert answers[-1]
+        orders.write_text("stop\n")
+        play_lvs(farm)

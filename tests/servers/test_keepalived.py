@@ -9,7 +9,7 @@ import pytest
 
 from farmd.lab.farm import Farm
 from tests.lab.floating import FLOATING
-from tests.lab.test_keepalived import undisturbed_client
+from tests.lab.keepalived.running import undisturbed_client
 from tests.lab.traffic import curl
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, form_farm
@@ -53,7 +53,7 @@ def test_two_commands_replace_keepalived(make_servers: MakeServers, package: Pat
     try:
         farm.wait("keepalived serves", lambda: is_master("node1", 150))
         must(lab, "node1", "cd /root; farmctl import keepalived /etc/keepalived/keepalived.conf")
-        with undisturbed_client(farm):
+        with undisturbed_client(farm, FLOATING):
             must(lab, "node1", "cd /root; farmctl import take-over --yes")
         for node in PAIR:
             said = must(lab, node, "systemctl is-active keepalived || systemctl is-enabled keepalived || true")

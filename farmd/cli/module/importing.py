@@ -6,8 +6,9 @@ from __future__ import annotations
 import os
 import pwd
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import asdict
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -18,17 +19,28 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.module.install import ConfigOption, TerminalOperator
-from farmd.cli.options import family
+from farmd.cli.options import agree, family
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 
 if TYPE_CHECKING:
     from farmd.config.keepalived.modules import Imported, NodeFile
+    from farmd.model.rules import Address
+    from farmd.operations.progress import Steps
+    from farmd.operations.vip_survey import Ports
 
 _OUTPUT = Path("from-keepalived")
 _SCRIPT_USER = "keepalived_script"
 """If this user exists, keepalived runs scripts as it."""
 _SHOWN = 44
+
+FolderArgument = Annotated[Path, typer.Argument(metavar="FOLDER", help="What the import has written")]
+AddedPorts = Annotated[
+    list[str] | None, typer.Option("--port", metavar="PORT", help="Also compare this port, such as one that NAT serves")
+]
+IgnoredPorts = Annotated[
+    list[str] | None, typer.Option("--ignore-port", metavar="PORT", help="Do not compare this port, such as 123/udp")
+]
 
 
 @verb()
@@ -41,21 +53,35 @@ def keepalived(
     output: Annotated[Path, typer.Option("--output", "-o", help="The folder for the modules")] = _OUTPUT,
     home: Annotated[Path, typer.Option("--home", help="The files' folder on their nodes")] = Path("/etc/keepalived"),
     force: Annotated[bool, typer.Option("--force", help="Overwrite modules in the output folder")] = False,
+    real_servers: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--real-server", metavar="NODE=ADDRESS", help="An LVS real server, if farm.toml lacks its address"
+        ),
+    ] = None,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Write modules that do what keepalived does, and say what became of each line. Changes nothing in the cluster.
 
     NODE may be left out if the file or its folder is named after the node. ID is what keepalived compares `@name`
-    with, if that is not the node's name.
+    with, if that is not the node's name. NODE may also be an LVS director outside of the cluster.
     """
     from farmd.config.farm import reader
     from farmd.config.keepalived.folder import write_import
+    from farmd.config.keepalived.lines import ConfLines
     from farmd.config.keepalived.modules import import_files
+    from farmd.findings.catalogue.keepalived import FILE_OF_NO_NODE
 
-    nodes = [node.name for node in reader.load(config).nodes] if os.path.exists(config) else []
+    cluster = reader.load(config) if os.path.exists(config) else None
+    nodes = [node.name for node in cluster.nodes] if cluster else []
     given = _node_files(files, nodes)
-    imported = import_files(given, nodes, home, _default_user())
-    write_import(output, imported, [one.node for one in given], overwrite=force)
+    outside = [one for one in given if nodes and one.node not in nodes]
+    for one in outside:
+        if not any(line.code.startswith("virtual_server") for line in ConfLines(one.path, one.config_id, home).read()):
+            raise FILE_OF_NO_NODE.error(file=f"{one.node}={one.path}", nodes=listed(nodes))
+    servers = dict(_real_server(one, nodes) for one in real_servers or ())
+    imported = import_files(given, nodes, home, _default_user(), cluster=cluster, real_servers=servers)
+    write_import(output, imported, [one.node for one in given if one not in outside], overwrite=force)
     report = {
         "folder": str(output),
         "modules": [one.name for one in imported.modules],
@@ -68,23 +94,99 @@ def keepalived(
 @verb(name="take-over")
 def take_over(
     session: Session,
-    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="What the import has written")] = _OUTPUT,
+    folder: FolderArgument = _OUTPUT,
     stop: Annotated[str, typer.Option("--stop-command", help="Stops keepalived  [default: by systemctl]")] = "",
     start: Annotated[str, typer.Option("--start-command", help="Starts it again  [default: by systemctl]")] = "",
     force: Annotated[bool, typer.Option("--force", help="Go on although some lines were lost")] = False,
+    added: AddedPorts = None,
+    ignored: IgnoredPorts = None,
+    rehearses: Annotated[bool, typer.Option("--rehearse", help="Then rehearse a failover")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Add the imported modules, take their VIPs over from the running keepalived, and stop it on all nodes.
 
-    Each VIP stays on its node, with its connections. If a step fails, keepalived gets the VIPs back.
+    Each floating VIP stays on its node, with its connections. If a step fails, or if a port that answered under
+    keepalived does not under farmd, keepalived gets the VIPs back.
     """
-    from farmd.operations import from_keepalived as steps
+    from farmd.operations import from_keepalived, rehearsal
+    from farmd.operations.progress import Progress, done
 
-    wanted = steps.TakeOverOptions(folder, stop or steps.STOP, start or steps.START, force)
+    wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _ports(added), _ports(ignored))
+    operator = TerminalOperator(session, yes)
     if not force:
         _refuse_foreign_networks(folder)
-    session.follow(steps.take_over(session, config, wanted, TerminalOperator(session, yes)))
+
+    def steps() -> Steps[None]:
+        result = yield from from_keepalived.take_over(session, config, wanted, operator)
+        survey = from_keepalived.floating_survey(session, config, wanted)
+        if survey.modules and (rehearses or (operator.is_present and not yes)):
+            yield Progress("taken-over", "farmd has taken the VIPs over")
+            if rehearses or _wants(rehearsal.QUESTION):
+                result += ". " + (yield from rehearsal.rehearse(survey))
+        elif survey.modules:
+            yield Progress("next", f"to try a failover, run `farmctl import rehearse {folder}`", kind="remark")
+        yield done(result)
+
+    session.follow(steps())
+
+
+@verb()
+def rehearse(
+    session: Session,
+    folder: FolderArgument = _OUTPUT,
+    added: AddedPorts = None,
+    ignored: IgnoredPorts = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    config: ConfigOption = DEFAULT_CONFIG,
+) -> None:
+    """Move each imported floating VIP to its standby and back, and see that the same ports answer there.
+
+    Each move ends the VIP's connections, and runs its hooks.
+    """
+    from farmd.operations import from_keepalived, rehearsal
+    from farmd.operations.progress import done
+
+    wanted = from_keepalived.TakeOverOptions(folder, added=_ports(added), ignored=_ports(ignored))
+    survey = from_keepalived.floating_survey(session, config, wanted)
+    if survey.modules and not yes:
+        agree(rehearsal.QUESTION)
+
+    def steps() -> Steps[None]:
+        yield done((yield from rehearsal.rehearse(survey)))
+
+    session.follow(steps())
+
+
+def _wants(question: str) -> bool:
+    try:
+        agree(question)
+    except typer.Abort:
+        return False
+    return True
+
+
+def _ports(texts: Sequence[str] | None) -> Ports:
+    from farmd.findings.catalogue.api import NOT_A_PORT
+    from farmd.model.survey import port_and_protocol
+
+    ports = set()
+    for text in texts or ():
+        try:
+            ports.add(port_and_protocol(text))
+        except ValueError:
+            raise NOT_A_PORT.error(port=repr(text)) from None
+    return frozenset(ports)
+
+
+def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
+    from farmd.findings.catalogue.keepalived import NOT_A_REAL_SERVER
+
+    node, _, address = text.partition("=")
+    with suppress(ValueError):
+        if node in nodes or (node and not nodes):
+            return ip_address(address), node
+    raise NOT_A_REAL_SERVER.error(value=text, nodes=listed(nodes) or "their host names")
 
 
 def _refuse_foreign_networks(folder: Path) -> None:
@@ -128,7 +230,7 @@ def _node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile
             names = list(nodes) or [os.uname().nodename]
         else:
             names = [one for one in guesses if one in nodes or not nodes][:1]
-        if not names or (nodes and names[0] not in nodes) or any(one.node in names for one in found):
+        if not names or any(one.node in names for one in found):
             raise FILE_OF_NO_NODE.error(file=argument, nodes=listed(nodes) or "their host names")
         found += [NodeFile(name, path, config_id or name.partition(".")[0]) for name in names]
     return found
@@ -153,4 +255,4 @@ def _short(text: str) -> str:
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."
 
 
-import_ = family("Move from keepalived: translate its files, then take its VIPs over.", keepalived, take_over)
+import_ = family("Move from keepalived: translate its files, then take its VIPs over.", keepalived, take_over, rehearse)

@@ -2,5 +2,6 @@
 """Turns keepalived.conf into modules.
 
 `lines` expands includes, conditionals and parameters. `statements` finds blocks and words. `instances` translates one
-node's file, and `modules` joins those of all nodes: start there. `folder` writes and reads the result.
+node's VRRP, `virtual_servers` its LVS, and `modules` joins the files of all nodes: start there. `claims` lists all that
+the import promises. `folder` writes and reads the result.
 """

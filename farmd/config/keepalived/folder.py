@@ -25,11 +25,11 @@ class ImportRecord:
 
     modules: list[str]
     nodes: list[str]
-    """Where keepalived runs."""
+    """The nodes whose files were imported."""
     lost: list[str]
     """The places of the lines that were not carried over."""
     networks: list[str]
-    """The networks of the VIPs."""
+    """The networks of the floating VIPs."""
 
 
 def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, overwrite: bool) -> None:

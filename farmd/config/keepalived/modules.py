@@ -4,20 +4,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import TypeVar
 
-from farmd.base.errors import ConfigError
+from farmd.base.errors import ConfigError, Problem
 from farmd.base.phrases import listed
-from farmd.config.keepalived.instances import NodeInstance, translate
+from farmd.config.farm.values import FarmConfig
+from farmd.config.keepalived.capacity import refuse_excess
+from farmd.config.keepalived.claims import Carried, ImportClaim, Unneeded
+from farmd.config.keepalived.instances import NodeInstance, VrrpInstances, vips_in
 from farmd.config.keepalived.lines import USUAL_FOLDER, ConfLine, ConfLines
+from farmd.config.keepalived.other_keywords import mark_rest
+from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement, LineFate, parse
-from farmd.config.module.values import ModuleCheck, ModuleConfig, ModuleHook, ModuleMode, floating_rules
+from farmd.config.keepalived.virtual_servers import VirtualServers, VirtualService
+from farmd.config.module.values import ModuleCheck, ModuleConfig, ModuleHook, ModuleMode, ModuleRoute, floating_rules
+from farmd.model.rules import Address
 
-T = TypeVar("T", ModuleCheck, ModuleHook)
+T = TypeVar("T", ModuleCheck, ModuleHook, ModuleRoute)
 
 _SECRET = ("auth_pass", "password")
 _SHARABLE = {"haproxy": "haproxy", "nginx": "nginx", "apache2?|httpd": "apache", "named|bind9|unbound|dnsmasq": "dns"}
@@ -53,38 +60,129 @@ class Imported:
     notes: tuple[LineNote, ...]
     advice: tuple[str, ...]
     addresses: tuple[IPv4Interface | IPv6Interface, ...]
-    """The VIPs with their networks."""
+    """The floating VIPs with their networks."""
+    claims: frozenset[ImportClaim]
+    """Why lines are carried or unneeded."""
 
 
 def import_files(
-    files: Sequence[NodeFile], nodes: Sequence[str] = (), home: Path = USUAL_FOLDER, user: str = ""
+    files: Sequence[NodeFile],
+    nodes: Sequence[str] = (),
+    home: Path = USUAL_FOLDER,
+    user: str = "",
+    *,
+    cluster: FarmConfig | None = None,
+    real_servers: Mapping[Address, str] | None = None,
 ) -> Imported:
-    """`nodes`: those of the cluster, if it is known. `user` runs scripts by default. Raises ConfigError."""
-    ids = {file.config_id for file in files}
-    notes: list[LineNote] = []
+    """Translate the files. Raises ConfigError.
+
+    `nodes`: those of the cluster, if it is known; a file of another server is that of an LVS director. `user` runs
+    scripts by default. `real_servers` has the nodes' addresses that `cluster` does not know.
+    """
+    members = cluster.nodes if cluster else ()
+    by_address = {address: node.name for node in members for address in node.addresses} | dict(real_servers or {})
+    first = frozenset(node.addresses[0] for node in members)
+    tops = {file: _read(file, home, {one.config_id for one in files}) for file in files}
+    scripts = {file: _scripts(top, file, home, user) for file, top in tops.items()}
+    farms = _farms(
+        one for file in files for one in VirtualServers(tops[file], scripts[file], by_address, first).translate()
+    )
+    farmed = {service.rule.vip for farm in farms for service in farm}
     joined: list[dict[str, NodeInstance]] = []
-    for file in files:
-        reader = ConfLines(file.path, file.config_id, home)
-        top = parse(reader.read(), ConfLine(file.path, 0, ""))
-        for instance in translate(top, user):
+    for file, top in tops.items():
+        for instance in VrrpInstances(top, scripts[file], farmed).translate(is_node=not nodes or file.node in nodes):
             _join(joined, file.node, instance)
-        notes += [_note(one) for one in top.walk() if one.fate is not None]
-        says = f"no file matches; the folder of {file.path} stands for {home}"
-        notes += [_note(ConfStatement(line, [], LineFate.LOST, says)) for line in reader.unmatched]
-        for name, line in reader.conditions.items():
-            if name not in ids:
-                says = f"no node has the id {name}; if one has, name its file as NODE@{name}=FILE"
-                notes.append(_note(ConfStatement(replace(line, code=f"@{name}"), [], LineFate.LOST, says)))
-    if not joined:
-        step = "Name the file that has them. If it includes others, copy its whole folder."
-        raise ConfigError.of_file(files[0].path, "it has no vrrp_instance with a VIP that farmd can serve", step)
-    everyone = list(dict.fromkeys([*(file.node for file in files), *nodes]))
+        mark_rest(top, len(scripts[file].vips))
+    statements = [one for top in tops.values() for one in top.walk() if one.fate is not None]
+    notes = tuple(dict.fromkeys(map(_note, statements)))
+    if not (joined or farms):
+        raise _nothing_to_import(files[0].path, notes)
+    everyone = list(nodes) or [file.node for file in files]
     modules: list[ModuleConfig] = []
+    origins: list[ConfStatement] = []
+    advice: list[str] = []
     for instances in joined:
-        modules.append(_module(_free_name(instances, [one.name for one in modules]), instances, everyone))
-    advice = [line for pair in zip(modules, joined, strict=True) for line in _advice(*pair, everyone)]
+        head = next(iter(instances.values()))
+        modules.append(_module(_free_name(head.name, modules), instances, everyone))
+        origins.append(head.statement)
+        advice += _advice(modules[-1], instances, everyone)
+    for farm in farms:
+        modules.append(_farm_module(_free_name(f"lvs-{farm[0].rule.name}", modules), farm, nodes))
+        origins.append(farm[0].statement)
+        advice.append(f"{modules[-1].name}: {listed(list(farm[0].pool.weights))} serve it; see `farmctl help from-lvs`")
+    if farms and not by_address:
+        advice.append(
+            "The real servers' names are made up. Form a cluster of them, and import again on one of its nodes"
+        )
+    if cluster and len(cluster.members) == 2 and not cluster.tiebreaker:
+        advice.append("Unlike VRRP, a node that boots waits for the other one: see `farmctl help from-keepalived`")
+    refuse_excess(zip(modules, origins, strict=True), cluster)
     addresses = (address for instances in joined for one in instances.values() for address in one.addresses)
-    return Imported(tuple(modules), tuple(dict.fromkeys(notes)), tuple(advice), tuple(dict.fromkeys(addresses)))
+    claims = frozenset(one.claimed for one in statements if one.claimed)
+    return Imported(tuple(modules), notes, tuple(advice), tuple(dict.fromkeys(addresses)), claims)
+
+
+def _read(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
+    """Parse a file. Includes and conditions that lead nowhere become lost statements."""
+    reader = ConfLines(file.path, file.config_id, home)
+    top = parse(reader.read(), ConfLine(file.path, 0, ""))
+    says = f"no file matches; the folder of {file.path} stands for {home}"
+    top.block += [ConfStatement(line, [], LineFate.LOST, says) for line in reader.unmatched]
+    for name, line in reader.conditions.items():
+        if name not in ids:
+            says = f"no node has the id {name}; if one has, name its file as NODE@{name}=FILE"
+            top.block.append(ConfStatement(replace(line, code=f"@{name}"), [], LineFate.LOST, says))
+    return top
+
+
+def _scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeScripts:
+    scripts = NodeScripts(file.path.parent, home, user, frozenset(map(str, vips_in(top))))
+    for block in top.all("global_defs"):
+        block.claim(Unneeded.OWN_SETTING)
+        if named := block.last("script_user"):
+            named.claim(Carried.USER)
+            scripts = replace(scripts, default_user=scripts.user([named.value, *named.words[2:]]))
+    return scripts
+
+
+def _nothing_to_import(path: Path, notes: Sequence[LineNote]) -> ConfigError:
+    lost = [one for one in notes if one.fate is LineFate.LOST]
+    if lost:
+        step = "The file has nothing else that farmd can serve. See `farmctl help from-keepalived`."
+        return ConfigError(tuple(Problem(one.file, one.line, 1, f"{one.text}: {one.says}", step) for one in lost[:8]))
+    step = "Name the file that has them. If it includes others, copy its whole folder."
+    return ConfigError.of_file(path, "it has no vrrp_instance and no virtual_server", step)
+
+
+def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
+    """Group services by their pools. Where directors disagree about a service, the first counts."""
+    known: dict[object, VirtualService] = {}
+    farms: list[list[VirtualService]] = []
+    for service in services:
+        first = known.setdefault((service.rule.vip, service.rule.name), service)
+        if first is not service:
+            if first != service:
+                line = first.statement.line
+                service.statement.differ(f"{line.file}:{line.number} has other settings for it, and those count")
+        elif farm := next((one for one in farms if one[0].pool == service.pool), None):
+            farm.append(service)
+        else:
+            farms.append([service])
+    return farms
+
+
+def _farm_module(name: str, services: Sequence[VirtualService], nodes: Sequence[str]) -> ModuleConfig:
+    pool = services[0].pool
+    everyone = list(dict.fromkeys([*pool.weights, *nodes]))
+    return ModuleConfig(
+        name=name,
+        folder=Path(name),
+        vips=tuple(dict.fromkeys(one.rule.vip for one in services)),
+        rules=tuple(one.rule for one in services),
+        weights={node: pool.weights.get(node, 0) for node in everyone},
+        checks=_checks({node: pool.checks.get(node, ()) for node in everyone}),
+        balance=pool.balance,
+    )
 
 
 def _note(statement: ConfStatement) -> LineNote:
@@ -112,24 +210,23 @@ def _join(joined: list[dict[str, NodeInstance]], node: str, instance: NodeInstan
         joined.append({node: instance})
 
 
-def _free_name(instances: Mapping[str, NodeInstance], taken: Sequence[str]) -> str:
-    name = re.sub(r"[^A-Za-z0-9_-]+", "-", next(iter(instances.values())).name).strip("-_")[:26] or "vip"
+def _free_name(wanted: str, modules: Sequence[ModuleConfig]) -> str:
+    name = re.sub(r"[^A-Za-z0-9_-]+", "-", wanted).strip("-_")[:26] or "vip"
+    taken = [one.name for one in modules]
     names = (name, *(f"{name}-{number}" for number in range(2, len(taken) + 4)))
     return next(one for one in names if one not in (*taken, "default"))
 
 
 def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[str]) -> ModuleConfig:
     vips = tuple(dict.fromkeys(address.ip for one in instances.values() for address in one.addresses))
-    checks: list[ModuleCheck] = []
-    for check in _shared({node: one.checks for node, one in instances.items()}):
-        is_taken = any(one.resource == check.resource for one in checks)
-        checks.append(replace(check, name=f"{check.name}-{len(checks) + 1}") if is_taken else check)
+    checks = _checks({node: one.checks for node, one in instances.items()})
     # Without weights, it does not matter whether the nodes of the lowest priority preempt.
     lowest = 0 if any(check.weight for check in checks) else min(one.priority for one in instances.values())
     deciding = {node: one for node, one in instances.items() if one.priority > lowest} or instances
     preempting = tuple(node for node, one in deciding.items() if one.preempts)
     first = max((instances[node] for node in preempting), key=lambda one: one.priority, default=None)
     hooks = _shared({node: one.hooks for node, one in instances.items()})
+    routes = _shared({node: one.routes for node, one in instances.items()})
     return ModuleConfig(
         name=name,
         folder=Path(name),
@@ -140,13 +237,22 @@ def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[st
         priorities={node: instances[node].priority if node in instances else 0 for node in nodes},
         failback=len(preempting) == len(deciding) or preempting or False,
         failback_delay_s=first.delay_s if first else 0.0,
-        checks=tuple(checks),
+        checks=checks,
         hooks=tuple(hooks),
+        routes=tuple(sorted(routes, key=lambda one: one.is_rule)),
     )
 
 
+def _checks(by_node: Mapping[str, Sequence[ModuleCheck]]) -> tuple[ModuleCheck, ...]:
+    checks: list[ModuleCheck] = []
+    for check in _shared(by_node):
+        is_taken = any(one.resource == check.resource for one in checks)
+        checks.append(replace(check, name=f"{check.name}-{len(checks) + 1}") if is_taken else check)
+    return tuple(checks)
+
+
 def _shared(by_node: Mapping[str, Sequence[T]]) -> Iterator[T]:
-    """Each check or hook once. One that only some nodes have names them."""
+    """Each check, hook or route once. One that only some nodes have names them."""
     for one in dict.fromkeys(one for each in by_node.values() for one in each):
         having = tuple(node for node, each in by_node.items() if one in each)
         yield one if len(having) == len(by_node) else replace(one, nodes=having)

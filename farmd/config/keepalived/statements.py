@@ -8,9 +8,12 @@ import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from ipaddress import ip_address
 
+from farmd.config.keepalived.claims import Carried, ImportClaim, Unneeded
 from farmd.config.keepalived.lines import ConfLine
 from farmd.config.text_file import odd_character
+from farmd.model.rules import Address
 
 _PIECE = re.compile(r'[{}]|(?:"(?:\\.|[^"\\])*"|\$\{[^}]*\}|[^{}"])+|"')
 _WORD = re.compile(r'"([^"]*)"|([^\s"]+)')
@@ -30,7 +33,7 @@ class LineFate(StrEnum):
     """Something stops working when keepalived is stopped."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class ConfStatement:
     """A keyword with its values, and the statements between its braces."""
 
@@ -38,6 +41,7 @@ class ConfStatement:
     block: list[ConfStatement] = field(default_factory=list)
     fate: LineFate | None = None
     says: str = ""
+    claimed: ImportClaim | None = None
 
     @property
     def words(self) -> list[str]:
@@ -63,6 +67,13 @@ class ConfStatement:
         if not least <= number <= most:
             raise self.line.error(f'"{word[:40]}" is not a number from {least:g} to {most:g}', "Correct it.")
         return number
+
+    def address(self) -> Address:
+        """The value as an IP address. Raises ConfigError."""
+        try:
+            return ip_address(self.value)
+        except ValueError:
+            raise self.line.error(f'"{self.value[:60]}" is not an IP address', "Write one such as 192.0.2.1.") from None
 
     def arguments(self, text: str | None = None) -> list[str]:
         """`text`, by default the line, as keepalived splits a script's line: with both quotes, and with escapes."""
@@ -92,12 +103,34 @@ class ConfStatement:
         """The one that counts, if a keyword is repeated."""
         found = self.all(*keywords)
         for earlier in found[:-1]:
-            earlier.mark(LineFate.UNNEEDED, f"line {found[-1].line.number} overrides it")
+            earlier.claim(Unneeded.OVERRIDDEN, line=found[-1].line.number)
         return found[-1] if found else None
 
-    def mark(self, fate: LineFate, says: str) -> None:
-        """Note what becomes of it."""
-        self.fate, self.says = fate, says
+    def first(self, keyword: str) -> ConfStatement | None:
+        """The one that counts, for a keyword whose repetitions keepalived ignores."""
+        found = self.all(keyword)
+        for later in found[1:]:
+            later.claim(Unneeded.REPEATED, line=found[0].line.number)
+            later.block.clear()
+        return found[0] if found else None
+
+    def claim(self, claim: ImportClaim, **values: object) -> None:
+        """Note that it is carried or unneeded."""
+        fate = LineFate.CARRIED if isinstance(claim, Carried) else LineFate.UNNEEDED
+        self._mark(fate, claim.value.format(**values), claim)
+
+    def differ(self, says: str) -> None:
+        """Note that farmd works otherwise."""
+        self._mark(LineFate.DIFFERS, says)
+
+    def lose(self, says: str) -> None:
+        """Note that what it does ends with keepalived."""
+        self._mark(LineFate.LOST, says)
+
+    def _mark(self, fate: LineFate, says: str, claim: ImportClaim | None = None) -> None:
+        self.fate = fate
+        self.says = says
+        self.claimed = claim
 
     def walk(self) -> Iterator[ConfStatement]:
         """All statements in its block, at any depth, in the file's order."""

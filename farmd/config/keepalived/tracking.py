@@ -7,159 +7,223 @@ import re
 import shlex
 from collections.abc import Iterator
 from dataclasses import replace
+from enum import Enum, auto
 
-from farmd.config.keepalived.statements import ConfStatement, LineFate
-from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck
+from farmd.config.keepalived.claims import Carried, Unneeded
+from farmd.config.keepalived.scripts import NodeScripts
+from farmd.config.keepalived.statements import ConfStatement
+from farmd.config.module.values import MAX_PRIORITY, CheckKind, CheckPhase, ModuleAction, ModuleCheck
 
+_SCRIPT = "track_script"
+_PROCESS = "track_process"
+_FILE = "track_file"
+_INTERFACE = "track_interface"
 _DEFINED_BY = {
-    "track_script": ("vrrp_script",),
-    "track_process": ("vrrp_track_process",),
-    "track_file": ("track_file", "vrrp_track_file"),
+    _SCRIPT: ("vrrp_script",),
+    _PROCESS: ("vrrp_track_process",),
+    _FILE: ("track_file", "vrrp_track_file"),
+    _INTERFACE: (),
 }
-DEFINITIONS = tuple(keyword for keywords in _DEFINED_BY.values() for keyword in keywords)
-_SHELL_WORDS = {"|", "||", "&&", ";", ">", "2>&1", ">/dev/null", "&>/dev/null"}
+_CLAIMS = {_SCRIPT: Carried.SCRIPT, _PROCESS: Carried.PROCESS, _FILE: Carried.FILE, _INTERFACE: Carried.INTERFACE}
+_OPENS_PORT = re.compile(r"<\s*/dev/tcp/([\w.:-]+)/([0-9]+)")
+_NOT_ZERO = "^[[:space:]]*[-+]?([1-9]|0+[1-7]|0[xX]0*[1-9a-fA-F])"
+"""What strtol() reads as a number other than 0."""
+_PATIENCE_S = 5.0
+"""For what has no time limit in keepalived."""
 
 
-def script_command(statement: ConfStatement) -> str:
-    """The script that `statement` names, as a line for the shell. keepalived itself runs it without one."""
-    words = statement.arguments((*statement.arguments(), "")[1])
-    if not words:
-        raise statement.line.error(f"{statement.keyword} names no script", "Add one, or remove the line.")
-    command = shlex.join(words)
-    if not command.replace("\t", " ").replace("\n", " ").isprintable():
-        raise statement.line.error("the script's line has a control character", "Remove it.")
-    if odd := sorted(_SHELL_WORDS.intersection(words)):
-        statement.mark(LineFate.CARRIED, f"command; as in keepalived, {odd[0]} is an argument and not for a shell")
-    else:
-        statement.mark(LineFate.CARRIED, "command")
-    return command
+class Tracker(Enum):
+    """Who has a `track_` block. By this keepalived decides what a weight means."""
+
+    INSTANCE = auto()
+    MEMBER = auto()
+    """An instance in a sync group without `sync_group_tracking_weight`."""
+    OWNER = auto()
+    """An instance of priority 255."""
+    GROUP = auto()
+    GROUP_OF_OWNER = auto()
+
+
+def waiting_check(kind: CheckKind, name: str, target: str) -> ModuleCheck:
+    """Return a check that keeps clients off a node while it fails, and restarts nothing."""
+    name = re.sub(r"[^A-Za-z0-9_-]+", "-", name).strip("-_")[:24] or "check"
+    return ModuleCheck(kind, name, target, CheckPhase.BEFORE, ModuleAction.WAIT, interval_s=1.0, timeout_s=1.0, fall=1)
 
 
 def interface_check(name: str) -> ModuleCheck:
     """The check of a tracked interface."""
-    return _check(CheckKind.INTERFACE, name, name)
+    return waiting_check(CheckKind.INTERFACE, name, name)
+
+
+def endpoint_text(host: str, port: int) -> str:
+    """Return `HOST:PORT` as a check names it."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class TrackedThings:
     """Translates the `track_` blocks of one node's file."""
 
-    def __init__(self, top: ConfStatement, user: str) -> None:
-        """`user` runs the scripts that name none."""
-        self._top, self._user = top, user
+    def __init__(self, top: ConfStatement, scripts: NodeScripts) -> None:
+        self._top = top
+        self._scripts = scripts
+        self._places = {one: place for place, one in enumerate(top.walk())}
 
-    def checks(self, holder: ConfStatement, *, has_weights: bool) -> Iterator[ModuleCheck]:
-        """The checks of an instance or a sync group. Without `has_weights`, keepalived ignores their weights."""
-        for block in holder.all("track_interface", *_DEFINED_BY):
-            block.mark(LineFate.CARRIED, "[[check]]")
+    def checks(self, holder: ConfStatement, tracker: Tracker, own_interface: str = "") -> Iterator[ModuleCheck]:
+        """The checks of an instance or a sync group."""
+        seen: dict[tuple[str, str], ConfStatement] = {}
+        for block in holder.all(*_DEFINED_BY):
+            block.claim(Carried.CHECKS)
             for entry in block.block:
-                if check := self._entry(block.keyword, entry, has_weights=has_weights):
+                key = (block.keyword, entry.keyword)
+                if seen.setdefault(key, entry) is not entry:
+                    entry.claim(Unneeded.REPEATED, line=seen[key].line.number)
+                elif key == (_INTERFACE, own_interface):
+                    entry.claim(Unneeded.TRACKS_OWN_INTERFACE)
+                elif entry.words[1:2] not in ([], ["weight"]):
+                    entry.differ("left out: keepalived rejects it, because only `weight` may follow the name")
+                elif check := self._entry(block.keyword, entry, tracker):
                     yield replace(check, action=ModuleAction.NONE if check.weight else ModuleAction.WAIT)
 
-    def _entry(self, kind: str, entry: ConfStatement, *, has_weights: bool) -> ModuleCheck | None:
+    def _entry(self, kind: str, entry: ConfStatement, tracker: Tracker) -> ModuleCheck | None:
         name = entry.keyword
-        found = [one for one in self._top.all(*_DEFINED_BY.get(kind, ())) if one.words[1:2] == [name]]
-        found = [one for one in found if kind != "track_script" or one.all("script")]
-        if not found and kind != "track_interface":
-            entry.mark(LineFate.UNNEEDED, f"{name} is not defined here, or is empty, so keepalived ignores this, too")
+        found = [one for one in self._top.all(*_DEFINED_BY[kind]) if one.words[1:2] == [name]]
+        found = [one for one in found if kind != _SCRIPT or one.all("script")]
+        if not found and kind != _INTERFACE:
+            entry.claim(Unneeded.UNDEFINED, name=name)
             return None
         definition = found[0] if found else ConfStatement(entry.line)
-        weight, is_reversed = _weight(entry, definition, default=int(kind == "track_file"))
-        if weight and not has_weights:
-            if kind != "track_interface":
-                entry.mark(LineFate.UNNEEDED, "keepalived ignores a weighted check in a sync group, or at priority 255")
-                return None
-            weight = 0
-        check: ModuleCheck | None
-        if kind == "track_script":
-            check = self._script(definition)
-        elif kind == "track_file":
-            check = None if weight else _file(definition)
-        else:
-            check = _process(definition) if found else interface_check(name)
-        if check is None or (is_reversed and check.kind is not CheckKind.COMMAND):
-            entry.mark(LineFate.LOST, "farmd has no such check: write a [[check]] with a `command` for it")
+        own = definition.last("weight") if kind == _SCRIPT else definition.first("weight")
+        written, is_reversed = _weight(entry, own, default=int(kind == _FILE))
+        entry.claim(Carried.REVERSED if is_reversed else _CLAIMS[kind])
+        if (weight := _counted_weight(kind, entry, written, tracker)) is None:
             return None
-        if is_reversed:
-            check, weight = replace(check, target=f"! {check.target}", rise=check.fall, fall=check.rise), -weight
-        for one in (entry, definition):
-            one.mark(LineFate.CARRIED, f"the check {check.name}")
-        return replace(check, weight=weight)
+        check: ModuleCheck | None = None
+        if kind == _SCRIPT:
+            check = self._script(definition, weight, is_reversed=is_reversed)
+        elif kind == _FILE:
+            check = _file(entry, definition, weight, is_reversed=is_reversed)
+        elif not is_reversed:
+            check = replace(_process(definition) if found else interface_check(name), weight=weight)
+        if check is None:
+            entry.lose("farmd has no such check: write a [[check]] with a `command` for it")
+            return None
+        definition.claim(_CLAIMS[kind])
+        if own:
+            own.claim(Carried.WEIGHT)
+        if found and self._places[definition] > self._places[entry]:
+            entry.differ(f"the check counts now; keepalived ignores it, because {name} is defined only further down")
+        return check
 
-    def _script(self, definition: ConfStatement) -> ModuleCheck:
+    def _script(self, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck:
         script = definition.last("script")
         assert script is not None
-        interval_s = _setting(definition, "interval", 1.0, 86400) or 1.0
-        user = self._user
-        if named := definition.last("user"):
-            user = ":".join([named.value, *named.words[2:3]])
-            named.mark(LineFate.CARRIED, "user")
+        if user := definition.last("user"):
+            user.claim(Carried.USER)
         for one in definition.all("init_fail"):
-            one.mark(LineFate.UNNEEDED, "a node takes the VIP only when its checks have answered")
-        return replace(
-            _check(CheckKind.COMMAND, definition.value, script_command(script)),
+            one.claim(Unneeded.INIT_FAIL)
+        interval_s = _setting(definition, "interval", Carried.PACE, 86400) or 1.0
+        check = replace(
+            waiting_check(CheckKind.COMMAND, definition.value, self._scripts.command(script, Carried.SCRIPT)),
             interval_s=interval_s,
-            timeout_s=_setting(definition, "timeout", 0, 86400) or interval_s,
-            rise=int(_setting(definition, "rise", 1, 100)) or 1,
-            fall=int(_setting(definition, "fall", 1, 100)) or 1,
-            user=plain_user(user),
+            timeout_s=_setting(definition, "timeout", Carried.TIMEOUT, 86400) or interval_s,
+            rise=int(_setting(definition, "rise", Carried.PACE, 100) or 1),
+            fall=int(_setting(definition, "fall", Carried.PACE, 100) or 1),
+            user=self._scripts.user(user.words[1:] if user else ()),
+            weight=weight,
         )
+        if re.match(r"<\s*/dev/(tcp|udp)/", check.target):
+            script.differ("a check of that port. Under keepalived it always fails, unless /bin/sh is bash")
+            if (port := _OPENS_PORT.fullmatch(check.target)) and not is_reversed:
+                return replace(check, kind=CheckKind.TCP, target=endpoint_text(port[1], int(port[2])), user="")
+            check = replace(check, target=shlex.join(["bash", "-c", check.target]))
+        return _reversed(check) if is_reversed else check
 
 
-def plain_user(user: str) -> str:
-    """`user`, or "" for root."""
-    return "" if user in ("root", "root:root") else user
+def _reversed(check: ModuleCheck) -> ModuleCheck:
+    """A script that hangs has failed, so the opposite passes. Therefore the time limit goes inside the negation."""
+    # Among the arguments of `timeout`, a `pgrep -f` would find itself.
+    limited = f"""RUN={shlex.quote(check.target)} timeout -s KILL {check.timeout_s:g} sh -c 'eval "$RUN"'"""
+    return replace(
+        check,
+        target=f"! {limited}",
+        timeout_s=check.timeout_s + _PATIENCE_S,
+        rise=check.fall,
+        fall=check.rise,
+        weight=-check.weight,
+    )
 
 
-def _check(kind: CheckKind, name: str, target: str) -> ModuleCheck:
-    name = re.sub(r"[^A-Za-z0-9_-]+", "-", name).strip("-_")[:24] or "check"
-    return ModuleCheck(kind, name, target, CheckPhase.BEFORE, ModuleAction.WAIT, interval_s=1.0, timeout_s=1.0, fall=1)
-
-
-def _setting(definition: ConfStatement, keyword: str, default: float, most: float, key: str = "") -> float:
+def _setting(definition: ConfStatement, keyword: str, claim: Carried, most: float, key: str = "") -> float | None:
     if (found := definition.last(keyword)) is None:
-        return default
-    found.mark(LineFate.CARRIED, key or keyword)
+        return None
+    found.claim(claim, key=key or keyword)
     return found.number(0, most, is_whole=keyword not in ("interval", "timeout"))
 
 
-def _weight(entry: ConfStatement, definition: ConfStatement, default: int) -> tuple[int, bool]:
-    """The weight, and whether it is reversed. What the entry says overrides its definition."""
-    weight, is_reversed = default, False
-    if own := definition.last("weight"):
-        weight, is_reversed = int(own.number(-254, 254)), "reverse" in own.words
-        own.mark(LineFate.CARRIED, "weight")
-    if entry.words[1:2] == ["weight"]:
-        weight = int(entry.number(-254, 254, (*entry.words, "")[2]))
-    return weight, "reverse" in entry.words[1:] or (is_reversed and "noreverse" not in entry.words[1:])
+def _weight(entry: ConfStatement, own: ConfStatement | None, default: int) -> tuple[int, bool]:
+    """The weight, and whether it is reversed. What the entry says overrides its definition's `own` line."""
+    weight = int(own.number(-MAX_PRIORITY, MAX_PRIORITY)) if own else default
+    if entry.words[1:]:
+        weight = int(entry.number(-MAX_PRIORITY, MAX_PRIORITY, (*entry.words, "")[2]))
+    is_reversed = own is not None and "reverse" in own.words and "noreverse" not in entry.words[1:]
+    return weight, is_reversed or "reverse" in entry.words[1:]
+
+
+def _counted_weight(kind: str, entry: ConfStatement, weight: int, tracker: Tracker) -> int | None:
+    """Return the weight that keepalived goes by; None if it ignores the entry."""
+    # keepalived logs that it ignores the weight of a member's interface, but goes by it.
+    if not weight or tracker is Tracker.INSTANCE or (tracker is Tracker.MEMBER and kind in (_PROCESS, _INTERFACE)):
+        return weight
+    if tracker is Tracker.GROUP:
+        entry.claim(Carried.GROUP_WEIGHT)
+        return weight
+    is_default = kind == _FILE and weight == 1
+    if is_default or tracker is Tracker.GROUP_OF_OWNER:
+        entry.claim(Carried.WITHOUT_WEIGHT)
+        return 0
+    entry.claim(Unneeded.WEIGHT_IN_MEMBER if tracker is Tracker.MEMBER else Unneeded.WEIGHT_IN_OWNER)
+    return None
 
 
 def _process(definition: ConfStatement) -> ModuleCheck:
-    if (process := definition.last("process")) is None:
+    if (process := definition.first("process")) is None:
         raise definition.line.error("this vrrp_track_process has no process", "Add process NAME.")
-    process.mark(LineFate.CARRIED, "process")
-    name, parameters = process.value, " ".join(process.words[2:])
+    process.claim(Carried.PROCESS)
+    name = process.value
+    parameters = " ".join(process.words[2:])
     match = definition.last("param_match")
     for one in definition.all("param_match", "full_command"):
-        one.mark(LineFate.CARRIED, "arguments")
+        one.claim(Carried.PROCESS_ARGUMENTS)
     for one in definition.all("delay", "fork_delay", "terminate_delay"):
-        one.mark(LineFate.DIFFERS, "a process's end counts at once; raise the check's `fall` to wait")
-    pattern, arguments = name if re.fullmatch(r"[\w-]+", name) else re.escape(name), None
+        one.differ("a process's end counts at once; raise the check's `fall` to wait")
+    check = waiting_check(
+        CheckKind.PROCESS, definition.value, name if re.fullmatch(r"[\w-]+", name) else re.escape(name)
+    )
     if parameters or match or definition.all("full_command"):
-        end = {"partial": "", "initial": "( |$)"}.get(match.value, "$") if match and match.words[1:] else "$"
-        end = end if parameters or match else "( |$)"
-        pattern, arguments = ".*", f"^{re.escape(f'{name} {parameters}'.strip())}{end}"
-    most = _setting(definition, "quorum_max", -1, 10000, "at_most")
-    least = _setting(definition, "quorum", 0 if most == 0 else 1, 10000, "at_least")
-    check = _check(CheckKind.PROCESS, definition.value, pattern)
-    return replace(check, arguments=arguments, at_least=int(least), at_most=None if most < 0 else int(most))
+        end = {"initial": "", "partial": "( |$)"}.get(match.value, "$") if match and match.words[1:] else "$"
+        end = end if parameters or (match and not match.words[1:]) else "( |$)"
+        check = replace(check, target=".*", arguments=f"^{re.escape(f'{name} {parameters}'.strip())}{end}")
+    most = _setting(definition, "quorum_max", Carried.PROCESS_COUNT, 10000, "at_most")
+    least = _setting(definition, "quorum", Carried.PROCESS_COUNT, 10000, "at_least") or 1
+    return replace(check, at_least=0 if most == 0 else int(least), at_most=None if most is None else int(most))
 
 
-def _file(definition: ConfStatement) -> ModuleCheck:
-    """A tracked file of weight 0: any number but 0 in it is a fault."""
-    if (file := definition.last("file")) is None:
+def _file(entry: ConfStatement, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck | None:
+    """keepalived multiplies the file's number by the weight. A check only knows whether that number is 0."""
+    if (file := definition.first("file")) is None:
         raise definition.line.error("this track_file has no file", 'Add file "...".')
-    file.mark(LineFate.CARRIED, "command")
+    weight = -weight if is_reversed else weight
+    if weight in (-1, 1, MAX_PRIORITY):  # These are for files with other numbers than 0 and 1.
+        return None
+    file.claim(Carried.FILE)
+    if weight:
+        entry.differ("a check with that weight: any number but 0 in the file counts as 1")
     for one in definition.all("init_file"):
-        one.mark(LineFate.DIFFERS, "farmd does not write the file; a missing one counts as 0")
-    command = f"! grep -Eqs '^[[:space:]]*[-+]?0*[1-9]' {shlex.quote(file.value)}"
-    return _check(CheckKind.COMMAND, definition.value, command)
+        if set(one.words[1:]) <= {"0", "overwrite"}:
+            one.differ("farmd does not write the file; a missing one counts as 0")
+        else:
+            one.lose("farmd does not write the file: let tmpfiles.d or the script bin/prestart do it")
+    passes_at_zero = weight < 0 if weight else not is_reversed
+    command = f"{'! ' * passes_at_zero}grep -Ezqs '{_NOT_ZERO}' {shlex.quote(file.value)}"
+    check = waiting_check(CheckKind.COMMAND, definition.value, command)
+    return replace(check, timeout_s=_PATIENCE_S, weight=0 if weight == -MAX_PRIORITY else weight)

@@ -2,6 +2,7 @@
 """Refusals of the import from keepalived, and of the take-over of its VIPs."""
 
 from farmd.base.errors import BadRequest, FarmError
+from farmd.findings.catalogue.api import WRONG_TYPE
 from farmd.findings.catalogue.operations import REVISION_LATE
 from farmd.findings.finding import refusal
 
@@ -71,4 +72,52 @@ KEEPALIVED_NOT_SWITCHED = refusal(
 KEEPALIVED_KEEPS_VIP = KEEPALIVED_NOT_SWITCHED.variant(text="it still has the VIP", remedy="Check --stop-command")
 KEEPALIVED_LACKS_VIPS = KEEPALIVED_NOT_SWITCHED.variant(
     about="keepalived", text="it has started, but has not taken its VIPs, so farmd keeps them", remedy=""
+)
+DIRECTORS_NOT_SWITCHED = KEEPALIVED_NOT_SWITCHED.variant(
+    about="keepalived on the directors", remedy="See `farmctl help from-lvs`"
+)
+TAKE_OVER_LOSES = refusal(
+    "take-over-loses-service",
+    "{services}",
+    "it answered under keepalived, and does not under farmd",
+    "See whether a script stops it, or it needs the VIP on an interface. If no client needs it, add --ignore-port",
+    raises=FarmError,
+)
+SURVEY_MALFORMED = WRONG_TYPE.variant(
+    about="vips or services",
+    text="there are too many, or one cannot be read",
+    remedy='Give up to {vips} addresses, and up to {services} services such as "192.0.2.1 80/tcp"',
+)
+NOT_A_REAL_SERVER = FILE_OF_NO_NODE.variant(
+    about="--real-server {value}",
+    text="it is not a node and an IP address",
+    remedy="Write NODE=ADDRESS, with one of these nodes: {nodes}",
+)
+
+# ---- the rehearsal of a failover ----
+
+REHEARSAL_UNREADY = refusal(
+    "rehearsal-refused",
+    "module {module}",
+    "it has no owner, or no standby that could take it over",
+    "Nothing was moved. See `farmctl module status {module} --node all`",
+    runbook=_PAGE,
+)
+NOTHING_TO_REHEARSE = REHEARSAL_UNREADY.variant(
+    about="rehearsal",
+    text="the cluster has no floating VIP of this import",
+    remedy="Run `farmctl import take-over` first. To try a farm, run `farmctl drain`",
+)
+REHEARSAL_LOSES = refusal(
+    "rehearsal-failed",
+    "{services}",
+    "it did not answer after the move to {nodes}",
+    "farmd has each VIP on its former node. Repair the service or the firewall, and run `farmctl import rehearse`",
+    runbook=_PAGE,
+    raises=FarmError,
+)
+REHEARSAL_STUCK = REHEARSAL_LOSES.variant(
+    about="module {module}",
+    text="it did not move to {node}",
+    remedy="See `farmctl module status {module} --node all`, and whether a hook has stopped its service",
 )

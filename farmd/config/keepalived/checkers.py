@@ -1,0 +1,136 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The checkers of an LVS real server, as checks that this server runs on itself."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from string import punctuation
+from urllib.parse import quote
+
+from farmd.config.keepalived.claims import Carried
+from farmd.config.keepalived.scripts import NodeScripts
+from farmd.config.keepalived.statements import ConfStatement, LineFate
+from farmd.config.keepalived.tracking import endpoint_text, waiting_check
+from farmd.config.module.values import CheckKind, ModuleCheck
+
+_RETRIES = {"TCP_CHECK": 1, "HTTP_GET": 1, "SSL_GET": 1, "SMTP_CHECK": 1, "DNS_CHECK": 3, "MISC_CHECK": 0}
+"""The checkers that become checks, each with keepalived's default."""
+_DELAY_LOOP_S = 60.0
+_CONNECT_S = 5.0
+_USUAL_STATUS = range(200, 400)
+INHERITED = ("delay_loop", "connect_timeout", "retry", "virtualhost")
+"""A virtual server sets these for its real servers, and a real server for its checkers."""
+
+
+def server_checks(
+    server: ConfStatement, service: ConfStatement, host: str, port: int, scripts: NodeScripts
+) -> Iterator[ModuleCheck]:
+    """Yield the checks of a real `server` of `service`, which finds itself at `host`."""
+    for checker in server.all("PING_CHECK", "UDP_CHECK"):
+        if checker.all("require_reply"):
+            checker.lose("farmd has no such check: write a [[check]] with a `command` for it")
+        else:
+            checker.differ("no check: farmd itself notices a lost node, and a port on which nothing listens")
+            checker.block.clear()
+    for checker in server.all(*_RETRIES):
+        scopes = (checker, server, service)
+        interval_s = _number(scopes, 86400, _DELAY_LOOP_S, "delay_loop") or _DELAY_LOOP_S
+        if checker.keyword == "MISC_CHECK":
+            checks = [_script(checker, scripts)]
+            timeout_s = _number(scopes, 86400, 0, "misc_timeout") or interval_s
+        else:
+            checks = list(_questions(scopes, host, port))
+            timeout_s = _number(scopes, 86400, 0, "connect_timeout") or _CONNECT_S
+        fall = int(_number(scopes, 99, _RETRIES[checker.keyword], "retry", "nb_get_retry")) + 1
+        yield from (replace(check, interval_s=interval_s, timeout_s=timeout_s, fall=fall) for check in checks)
+
+
+def _nearest(scopes: Sequence[ConfStatement], *keywords: str) -> ConfStatement | None:
+    return next(filter(None, (scope.last(*keywords) for scope in scopes)), None)
+
+
+def _number(scopes: Sequence[ConfStatement], most: float, default: float, *keywords: str) -> float:
+    if (found := _nearest(scopes, *keywords)) is None:
+        return default
+    key = {"delay_loop": "interval", "retry": "fall, which is one more"}.get(keywords[0], "timeout")
+    found.claim(Carried.PACE, key=key)
+    return found.number(0, most, is_whole=False)
+
+
+def _questions(scopes: Sequence[ConfStatement], host: str, port: int) -> Iterator[ModuleCheck]:
+    checker, server, _ = scopes
+    is_page = checker.keyword.endswith("_GET")
+    claim = Carried.PAGE_CHECK if is_page else Carried.PORT_CHECK
+    checker.claim(claim)
+    places = (*checker.all("host")[:1], checker)
+    if named := _nearest(places, "connect_ip"):
+        named.claim(claim)
+        host = host if named.address() == server.address() else str(named.address())
+        if named.address().is_loopback:
+            named.differ("this address means the real server now, and not the director")
+    if named := _nearest(places, "connect_port"):
+        named.claim(claim)
+        port = int(named.number(1, 65535))
+    endpoint = endpoint_text(host, port)
+    if not port or (is_page and not checker.all("url")):
+        checker.lose("it names no port, or no url")
+    elif is_page:
+        scheme = "https" if checker.keyword == "SSL_GET" else "http"
+        yield from (_page((url, *scopes), f"{scheme}://{endpoint}", port) for url in checker.all("url"))
+    elif checker.keyword != "DNS_CHECK":
+        if checker.keyword == "SMTP_CHECK":
+            for one in (checker, *checker.all("host", "helo_name")):
+                one.differ("one `tcp` check, which waits for no greeting")
+        yield waiting_check(CheckKind.TCP, f"port-{port}", endpoint)
+    elif (name := checker.last("name")) and name.value != ".":
+        for one in (checker, name, *checker.all("type")):
+            one.differ("a `dns` check, which asks for the name's address")
+        yield waiting_check(CheckKind.DNS, name.value, f"{name.value}@{endpoint}")
+    else:
+        checker.lose("a `dns` check needs a name: add one that the server knows")
+
+
+def _page(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
+    url = scopes[0]
+    path = url.last("path")
+    host = _nearest(scopes, "virtualhost")
+    for one in filter(None, (url, path, host)):
+        one.claim(Carried.PAGE_CHECK)
+    page = quote(path.value.removeprefix("/"), safe=punctuation) if path else ""
+    check = waiting_check(CheckKind.HTTP, f"page-{port}", f"{site}/{page}")
+    regex = url.last("regex")
+    is_plain = not any(one.keyword.startswith("regex_") for one in url.block)
+    if regex and is_plain and not re.search(r"[][\\^$.|?*+(){}]", regex.value):
+        regex.claim(Carried.PAGE_CHECK)
+        check = replace(check, text=regex.value)
+    return replace(check, host=host.value.partition(":")[0].lower() if host else "", status=_status(url))
+
+
+def _status(url: ConfStatement) -> int | None:
+    lines = url.all("status_code")
+    codes = [int(one.number(100, 599, end)) for one in lines for word in one.words[1:] for end in word.split("-")]
+    if len(codes) == 1:
+        lines[0].claim(Carried.PAGE_CHECK)
+        return codes[0]
+    for one in lines or [url]:
+        if all(code in _USUAL_STATUS for code in codes):
+            one.differ("any status from 200 to 399 passes")
+        else:
+            one.lose("a check takes one `status`, or else 200 to 399")
+    return None
+
+
+def _script(checker: ConfStatement, scripts: NodeScripts) -> ModuleCheck:
+    if (path := checker.last("misc_path")) is None:
+        raise checker.line.error("this MISC_CHECK has no misc_path", 'Add misc_path "...".')
+    command = scripts.command(path, Carried.SCRIPT)
+    user = checker.last("user")
+    for one in filter(None, (checker, path, user)):
+        if one.fate is not LineFate.LOST:
+            one.differ("a `command` check on the real server, which needs the script and its user")
+    if dynamic := checker.last("misc_dynamic"):
+        dynamic.differ("only status 1 fails, but no status sets the weight; see `sets_weight`")
+        command += "; [ $? != 1 ]"
+    return replace(waiting_check(CheckKind.COMMAND, "misc", command), user=scripts.user(user.words[1:] if user else ()))

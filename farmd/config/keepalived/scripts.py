@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The scripts that keepalived.conf names: their command lines, their users, and whether they work without keepalived.
+
+Scripts are only read, never run. Patterns find the usual ways to rely on keepalived, not all.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.config.keepalived.claims import Carried
+from farmd.config.keepalived.statements import ConfStatement
+
+_SHELL_WORDS = {"|", "||", "&&", ";", ">", "2>&1", ">/dev/null", "&>/dev/null"}
+_MOST_BYTES = 256 << 10
+_MOST_FILES = 20
+_LONGEST_LINE = 1000
+_SCRIPT_SUFFIXES = (".sh", ".bash", ".py", ".pl")
+_SYSTEM_PROGRAMS = ("/bin", "/sbin", "/usr/bin", "/usr/sbin")
+_PATH = re.compile(r"(?<![\w.}$/-])/[\w./+-]+")
+_ADDRESS = re.compile(r"\d+(?:\.\d+){3}|\w*:\w*:[\w:]+")
+_COMMENT_OR_MESSAGE = re.compile(r"""(^|\s)#.*|\b(echo|printf|logger)\b("[^"]*"|'[^']*'|[^;&|"'])*""")
+_USES_KEEPALIVED = re.compile(
+    r"\b(systemctl|service|invoke-rc\.d|supervisorctl|monit|docker|podman|killall|pkill|pidof|pgrep|ps)\b"
+    r"[^;&]*?\bkeepalived(\.service)?(?![\w/.-])"
+    r"|(init\.d|bin)/keepalived(?![\w/.-])|\b(keepalived\.(pid|data|stats|json)|vrrp\.pid)\b"
+)
+_LISTS_ADDRESSES = re.compile(
+    r"\bip\s+(-\w+\s+(inet6?\s+)?)*a(d|dd|ddr|ddress)?\b(?!\s+(add|del|replace|change|flush))"
+    r"|\bifconfig\b|\bhostname -I"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeScripts:
+    """The scripts of one keepalived.conf, whose folder `copy` stands for `home`."""
+
+    copy: Path
+    home: Path
+    default_user: str
+    vips: frozenset[str]
+
+    def user(self, words: Sequence[str]) -> str:
+        """Return `NAME [GROUP]` as a module names a user; without words, the default one."""
+        user = ":".join(filter(None, (word.strip(":") for word in words[:2]))) or self.default_user
+        return "" if user in ("root", "root:root") else user
+
+    def command(self, statement: ConfStatement, claim: Carried) -> str:
+        """Return the script that `statement` names as a line for the shell, and mark the statement."""
+        words = statement.arguments((*statement.arguments(), "")[1])
+        if not words or not words[0]:
+            raise statement.line.error(f"{statement.keyword} names no script", "Add one, or remove the line.")
+        command = shlex.join(words)
+        if not command.replace("\t", " ").replace("\n", " ").isprintable():
+            raise statement.line.error("the script's line has a control character", "Remove it.")
+        if re.match(r"<[ \t]*/", words[0]):  # The only word that keepalived gives to a shell as it is.
+            statement.claim(Carried.REDIRECTION)
+            return f"{words[0]} {shlex.join(words[1:])}".rstrip()
+        if odd := _SHELL_WORDS.intersection(words):
+            statement.claim(Carried.NO_SHELL, word=min(odd))
+        else:
+            statement.claim(claim)
+        self._examine(statement, words)
+        return command
+
+    def _examine(self, statement: ConfStatement, words: list[str]) -> None:
+        program = words[0] if "/" in words[0] else shutil.which(words[0]) or ""
+        lines = list(self._lines(" ".join([program or words[0], *words[1:]])))
+        asks = next((place for place, code in lines if _LISTS_ADDRESSES.search(code)), "")
+        names_vip = any(self.vips.intersection(_ADDRESS.findall(code)) for _, code in lines)
+        if uses := next((place for place, code in lines if _USES_KEEPALIVED.search(code)), ""):
+            statement.lose(f"{uses} acts on keepalived or looks for it. To move the VIP, a check must exit with 1")
+        elif asks and names_vip:
+            statement.lose(f"{asks} looks for the VIP, which is on lo of every node: let a hook note the state")
+        elif asks:
+            statement.differ(f"{asks} lists addresses, and the VIP is on lo of every node")
+        elif not (os.path.isfile(self._here(program)) and os.access(self._here(program), os.R_OK | os.X_OK)):
+            statement.differ("not examined: it cannot be run here. keepalived ignores such a script; in farmd it fails")
+
+    def _here(self, path: str) -> Path:
+        """Return where a file of that node is on this one."""
+        return self.copy / Path(path).relative_to(self.home) if Path(path).is_relative_to(self.home) else Path(path)
+
+    def _lines(self, command: str) -> Iterator[tuple[str, str]]:
+        """Yield the place and the code of each line of `command`, and of the scripts that it leads to."""
+        yield "the command", _COMMENT_OR_MESSAGE.sub("", command)
+        paths = list(dict.fromkeys(_PATH.findall(command)))
+        read = 0
+        for path in paths:  # The list grows.
+            text = _script_text(self._here(path)) if read < _MOST_FILES else ""
+            read += bool(text)
+            for number, line in enumerate(text.split("\n"), 1):
+                code = _COMMENT_OR_MESSAGE.sub("", line[:_LONGEST_LINE])
+                yield f"{path}:{number}", code
+                called = (one for one in _PATH.findall(code) if os.path.dirname(one) not in _SYSTEM_PROGRAMS)
+                paths.extend(one for one in called if one not in paths)
+
+
+def _script_text(path: Path) -> str:
+    """Return "" for what is no script, or cannot be read."""
+    if not os.path.isfile(path) or not (os.access(path, os.X_OK) or path.suffix in _SCRIPT_SUFFIXES):
+        return ""
+    try:
+        with path.open("rb") as file:
+            data = file.read(_MOST_BYTES)
+    except OSError:
+        return ""
+    return "" if b"\0" in data else data.decode(errors="replace")

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Has LVS directors outside of the cluster give up their VIPs, and take them again.
+
+farmd has no access to them. So a command on this node does it, or a person, and the nodes watch who answers ARP.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from farmd.base import programs
+from farmd.base.errors import reason
+from farmd.findings.catalogue.keepalived import DIRECTORS_NOT_SWITCHED
+from farmd.operations.progress import Progress, Steps, slow_call, wait
+from farmd.operations.vip_survey import VipSurvey
+
+_COMMAND_S = 60.0
+_PERSON_S = 600.0
+
+
+def stop_directors(survey: VipSurvey, command: str) -> Steps[None]:
+    """Return when nobody answers for the VIPs of `survey`. Without a `command`, a person is asked."""
+    yield from _switch(survey, "stop", command, lambda resolved: not resolved)
+
+
+def start_directors(survey: VipSurvey, command: str) -> Steps[None]:
+    """Return when somebody answers for them again."""
+    yield from _switch(survey, "start", command, bool)
+
+
+def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[str]], bool]) -> Steps[None]:
+    def has_happened() -> Steps[bool]:
+        return is_done({vip for data in (yield from survey.ask()).values() for vip in data["resolved"]})
+
+    if command:
+        yield Progress("directors", f"running --{verb}-command for the directors")
+        if failure := (yield from slow_call(lambda: _run(command), f"--{verb}-command")):
+            raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=failure)
+    else:
+        first = "backups" if verb == "stop" else "master"
+        yield Progress("directors", f"now {verb} keepalived on the directors, the {first} first", kind="remark")
+    if not (yield from wait(has_happened, _COMMAND_S if command else _PERSON_S, what=f"the directors to {verb}")):
+        cause = "a host still answers for the VIPs" if verb == "stop" else "no host answers for the VIPs"
+        raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=cause)
+
+
+def _run(command: str) -> str:
+    try:
+        return programs.run(["/bin/sh", "-c", command], _COMMAND_S).failure
+    except OSError as error:
+        return reason(error)

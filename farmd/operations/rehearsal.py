@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Rehearses a failover of floating VIPs: stops their modules on the owners, compares what answers, and goes back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import some_of
+from farmd.findings.catalogue.keepalived import NOTHING_TO_REHEARSE, REHEARSAL_LOSES, REHEARSAL_STUCK, REHEARSAL_UNREADY
+from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.vip_survey import VipSurvey
+
+QUESTION = "Rehearse a failover? Each floating VIP moves away and back, which ends its connections"
+_WITHIN_S = 60.0
+_READY_S = 10.0
+
+
+def rehearse(survey: VipSurvey) -> Steps[str]:
+    """Rehearse with the modules of `survey`, and return a sentence on the result. Raises FarmError if it fails."""
+    if not survey.modules:
+        raise NOTHING_TO_REHEARSE.error()
+    roles = _Roles(survey)
+    if unready := (yield from roles.wait(lambda name: bool(roles.owners[name] and roles.standbys[name]), _READY_S)):
+        raise REHEARSAL_UNREADY.error(module=unready)
+    homes = dict(roles.owners)
+    before = yield from survey.note()
+    try:
+        yield Progress("rehearse", "stopping each module on its owner")
+        yield from roles.move_off(homes)
+        successors = some_of(sorted(set(roles.owners.values())))
+        lost = yield from survey.lost(before)
+    except (FarmError, KeyboardInterrupt):
+        roles.start_stopped()
+        raise
+    yield from roles.move_back(homes)
+    if lost:
+        raise REHEARSAL_LOSES.error(services=some_of(lost), nodes=successors)
+    if lost := (yield from survey.lost(before)):
+        raise REHEARSAL_LOSES.error(services=some_of(lost), nodes=some_of(sorted(set(homes.values()))))
+    return f"The rehearsal has passed: everything answered on {successors}, too, and each VIP is back on its node"
+
+
+class _Roles:
+    """Where the modules run, and the orders that change it."""
+
+    def __init__(self, survey: VipSurvey) -> None:
+        self._survey = survey
+        self._stopped: list[tuple[str, str]] = []
+        self.owners = {module.name: "" for module in survey.modules}
+        self.standbys: dict[str, set[str]] = {name: set() for name in self.owners}
+
+    def wait(self, is_there: Callable[[str], bool], within_s: float = _WITHIN_S) -> Steps[str]:
+        """Wait until `is_there` holds for each module. Return the name of one for which it does not, or ""."""
+
+        def are_there() -> bool:
+            self._poll()
+            return all(map(is_there, self.owners))
+
+        yield from wait(are_there, within_s, what="the modules' roles")
+        return next((name for name in self.owners if not is_there(name)), "")
+
+    def move_off(self, nodes: Mapping[str, str]) -> Steps[None]:
+        """Stop each of these modules on its node, and wait for another owner."""
+        for name, node in nodes.items():
+            self._stopped.append((name, node))
+            self._order(name, node, "stop")
+        if name := (yield from self.wait(lambda name: self.owners[name] not in ("", nodes.get(name)))):
+            raise REHEARSAL_STUCK.error(module=name, node="another node")
+
+    def move_back(self, homes: Mapping[str, str]) -> Steps[None]:
+        """Give each module to its former owner, also without failback."""
+        self.start_stopped()
+        yield Progress("rehearse", "moving the modules back")
+        if name := (
+            yield from self.wait(
+                lambda name: homes[name] in {self.owners[name], *self.standbys[name]} and bool(self.owners[name])
+            )
+        ):
+            raise REHEARSAL_STUCK.error(module=name, node=homes[name])
+        try:
+            while away := {name: node for name, node in self.owners.items() if node != homes[name]}:
+                yield from self.move_off(away)
+        finally:
+            self.start_stopped()
+
+    def start_stopped(self) -> None:
+        """Start what `move_off` has stopped. A node that fails keeps no other one stopped."""
+        errors = []
+        while self._stopped:
+            try:
+                self._order(*self._stopped.pop(), "start")
+            except FarmError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def _order(self, name: str, node: str, verb: str) -> None:
+        client = self._survey.cluster.patient(_WITHIN_S).on(node).client()
+        client.order_module(name, verb)
+
+    def _poll(self) -> None:
+        cluster = self._survey.cluster
+        seen = [
+            (node, one) for node in self._survey.nodes for one in cluster.on(node).client().modules().data["modules"]
+        ]
+        for name in self.owners:
+            self.owners[name] = next((node for node, one in seen if one["name"] == name and one["serving"]), "")
+            self.standbys[name] = {node for node, one in seen if (one["name"], one["state"]) == (name, "SECOND")}

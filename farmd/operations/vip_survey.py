@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notes what answers at the VIPs of some modules, and later finds out what of that is lost.
+
+The nodes play the clients. They try TCP ports and name servers on the wire. Of another UDP service only its socket is
+known, because farmd does not speak its protocol.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import cast
+
+from farmd.base.phrases import counted, some_of
+from farmd.config.module.values import ModuleConfig
+from farmd.model.rules import Protocol
+from farmd.model.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, in_thread, slow_call, wait
+
+_WEB = ((80, Protocol.TCP), (443, Protocol.TCP))
+"""Tried even without a socket: NAT may lead them to a container."""
+_SSH = (22, Protocol.TCP)
+"""Tried only on request: its firewall rule may ban the node that asks."""
+_WITHIN_S = 30.0
+_HOOKS_S = 3.0
+"""Nothing waits for hooks, and one may stop a service. So all must answer again after this time."""
+
+Ports = frozenset[tuple[int, Protocol]]
+
+
+@dataclass(frozen=True, slots=True)
+class VipAnswers:
+    """What clients can have, in the words of `VipSurveyData`."""
+
+    resolved: frozenset[str]
+    listening: frozenset[str]
+    answered: frozenset[str]
+
+    def __sub__(self, other: VipAnswers) -> VipAnswers:
+        return VipAnswers(
+            self.resolved - other.resolved, self.listening - other.listening, self.answered - other.answered
+        )
+
+    @property
+    def names(self) -> list[str]:
+        """Its services, or else its VIPs."""
+        return sorted(self.listening | self.answered or self.resolved)
+
+
+@dataclass(frozen=True, slots=True)
+class VipSurvey:
+    """Asks `nodes` about the VIPs of `modules`. The ports `added` are tried too, and those `ignored` never count."""
+
+    cluster: Clients
+    nodes: Sequence[str]
+    modules: Sequence[ModuleConfig]
+    added: Ports = frozenset()
+    ignored: Ports = frozenset()
+
+    def ask(self, services: Collection[str] = ()) -> Steps[dict[str, VipSurveyData]]:
+        """Return what each node finds."""
+        calls = {node: in_thread(partial(self._ask, node, sorted(services)))[1] for node in self.nodes}
+        return (
+            yield from slow_call(
+                lambda: {node: call.result() for node, call in calls.items()}, "the nodes to try the VIPs"
+            )
+        )
+
+    def note(self) -> Steps[VipAnswers]:
+        """Return what answers now."""
+        seen = yield from self.ask()
+        # A port that is the same on two nodes is no accident.
+        accidents = Counter(one for data in seen.values() for one in set(data["ephemeral"]))
+        listening = {one for one in self._listening(seen) if accidents[one] != 1 or _port(one) in self.added}
+        tried = {one for one in listening if _port(one) != _SSH}
+        for module in self.modules:
+            ports = self.added.union(_WEB if module.floating else ())
+            tried.update(str(VipService(vip, *port)) for vip in module.vips for port in ports)
+            tried.update(
+                str(VipService(one.vip, one.ports[0], one.protocol)) for one in module.rules if len(one.ports) == 1
+            )
+        now = self._answers((yield from self.ask([one for one in tried if _port(one) not in self.ignored])))
+        now = VipAnswers(now.resolved, now.listening & listening, now.answered)
+        services = sorted(now.listening | now.answered)
+        yield Progress(
+            "survey",
+            f"found {counted(len(services), 'service')}: {some_of(services) or 'none'}",
+            values={"services": services},
+        )
+        vips = {str(vip) for module in self.modules for vip in module.vips}
+        if unreached := vips.difference(*(data["resolved"] for data in seen.values())):
+            text = f"no other node reaches {some_of(sorted(unreached))}, so only its sockets are compared"
+            yield Progress("survey", text, kind="warning")
+        return now
+
+    def lost(self, before: VipAnswers) -> Steps[list[str]]:
+        """Wait until all of `before` answers, and does so again a little later. Return the names of what does not."""
+        if missing := (yield from self.missing(before)):
+            return missing
+        time.sleep(_HOOKS_S)
+        return (yield from self.missing(before))
+
+    def missing(self, missing: VipAnswers) -> Steps[list[str]]:
+        """Like `lost`, but one answer of each is enough."""
+
+        def is_complete() -> Steps[bool]:
+            nonlocal missing
+            seen = yield from self.ask(missing.answered)
+            missing -= self._answers(seen)
+            untestable = frozenset(one for one in missing.answered if self._is_untestable(VipService.parse(one), seen))
+            missing -= VipAnswers(frozenset(), frozenset(), untestable)
+            return not missing.names
+
+        yield from wait(is_complete, _WITHIN_S, what="answers", why=lambda: f" from {some_of(missing.names)}")
+        return missing.names
+
+    def _is_untestable(self, service: VipService, seen: Mapping[str, VipSurveyData]) -> bool:
+        """In a farm, each node that can ask may be the very node that serves its own address."""
+        if any(module.floating and service.vip in module.vips for module in self.modules):
+            return False
+        vip = str(service.vip)
+        explain = partial(self.cluster.client().explain, vip=vip, vport=service.port, protocol=service.protocol)
+        sources = {node: data["resolved"][vip] for node, data in seen.items() if vip in data["resolved"]}
+        return all(
+            explain(source, port).data["owner"] == node for node, source in sources.items() for port in CLIENT_PORTS[:8]
+        )
+
+    def _ask(self, node: str, services: list[str]) -> VipSurveyData:
+        client = self.cluster.on(node).client()
+        vips = sorted({str(vip) for module in self.modules for vip in module.vips})
+        parts = [
+            client.survey_vips(vips, services[at : at + MOST_SERVICES]).data
+            for at in range(0, len(services) or 1, MOST_SERVICES)
+        ]
+        return cast("VipSurveyData", parts[0] | {"answered": [one for part in parts for one in part["answered"]]})
+
+    def _answers(self, seen: Mapping[str, VipSurveyData]) -> VipAnswers:
+        floating = {str(vip) for module in self.modules if module.floating for vip in module.vips}
+        return VipAnswers(
+            frozenset(vip for data in seen.values() for vip in data["resolved"] if vip in floating),
+            frozenset(self._listening(seen)),
+            frozenset(one for data in seen.values() for one in data["answered"]),
+        )
+
+    def _listening(self, seen: Mapping[str, VipSurveyData]) -> set[str]:
+        """Return the services that have a socket on a real server, or on the node that has their floating VIP."""
+        found = set()
+        for node, data in seen.items():
+            serving = {
+                one["name"] for one in self.cluster.on(node).client().modules().data["modules"] if one["serving"]
+            }
+            ranges: dict[object, list[range]] = {}
+            here = (
+                one
+                for one in self.modules
+                if one.name in serving or not one.floating or str(one.vips[0]) in data["held"]
+            )
+            for rule in (rule for module in here for rule in module.rules):
+                ranges.setdefault((rule.vip, rule.protocol), []).append(rule.ports)
+            for one in map(VipService.parse, data["listening"]):
+                if any(one.port in ports for ports in ranges.get((one.vip, one.protocol), ())):
+                    found.add(str(one))
+        return {one for one in found if _port(one) not in self.ignored}
+
+
+def _port(service: str) -> tuple[int, Protocol]:
+    parsed = VipService.parse(service)
+    return parsed.port, parsed.protocol
