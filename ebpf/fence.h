@@ -21,7 +21,8 @@ enum fence_constant {
 	CONNECTIONS_MASK = FARM_CONNECTIONS - 1,
 	CONNECTION_PROBES = 4,
 	CGROUP_LEVELS = 16,
-	LOOPBACK = 1, // the index of lo in every network namespace
+	LOOPBACK = 1,		     // the index of lo in every network namespace
+	PROBE_SEQUENCE = 0x6661726d, // of the SYN of each probe: farmd/host/frames/client_probe.py
 };
 
 // The ends of a connection as one number: exact for IPv4, a hash for IPv6.
@@ -144,6 +145,13 @@ static __always_inline int may_pass(struct __sk_buff *skb, const struct farm_tab
 	return bpf_skb_cgroup_id(skb) == farm_fenced.daemon || is_of_fenced_application(skb, farm_fenced.checks[group]);
 }
 
+// Whether this is the reset with which a standby answers a peer's probe. It shows that clients would reach this node.
+static __always_inline int refuses_probe(const struct tcphdr *tcp, const void *end)
+{
+	return (const void *)(tcp + 1) <= end && tcp_flags(tcp) & TCP_RST &&
+	       load_32(&tcp->ack_seq) == bpf_htonl(PROBE_SEQUENCE + 1);
+}
+
 // Whether a packet may not leave.
 static __always_inline int fence_stops(struct __sk_buff *skb, const struct farm_table *t)
 {
@@ -182,6 +190,8 @@ static __always_inline int fence_stops(struct __sk_buff *skb, const struct farm_
 		p.protocol = ipv6->nexthdr;
 	}
 	if (!p.vip || (p.protocol != IPPROTO_TCP && p.protocol != IPPROTO_UDP))
+		return 0;
+	if (p.protocol == IPPROTO_TCP && refuses_probe(tcp, end))
 		return 0;
 	p.vip_port = is_local ? tcp->dest : tcp->source;
 	p.client_port = is_local ? tcp->source : tcp->dest;

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 import subprocess
@@ -15,16 +16,19 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.clock import boot_ns
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
 from farmd.filter.fence import LocalPrograms
+from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.host import cgroups
 from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import waking
+from farmd.host.frames.client_probe import ClientProbe, Outcome, ask
 from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack
-from farmd.model.rules import ClientConnection, RuleBook
+from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
 
@@ -83,6 +87,18 @@ def test_nothing_of_a_fenced_group_leaves_a_node_that_may_not_serve(rig: Rig, wh
         rig.state("own")
         client.settimeout(20)
         assert hears(client, b"late"), "TCP sends again what the fence kept back"
+
+
+@pytest.mark.parametrize(("listens", "outcome"), [(False, Outcome.RESET), (True, Outcome.SILENT)])
+def test_a_standby_answers_a_probe_only_with_a_reset(rig: Rig, listens: bool, outcome: Outcome) -> None:
+    ends = ClientConnection(ip_address(CLIENT4), PROBE_PORTS[listens], ip_address(VIP4), FENCED)
+    rig.state("none")
+    with ExitStack() as stack:
+        stack.enter_context(admitting(rig.config.pin_dir, [(Protocol.TCP, ends)], boot_ns()))
+        if listens:
+            stack.enter_context(rig.run(socket.create_server, (VIP4, FENCED)))
+        asking = ask([ClientProbe(Protocol.TCP, ends)], "eth0", rig.config.virtual_mac, 0.5)
+        assert rig.client.run(asyncio.run, asking) == [outcome]
 
 
 @pytest.mark.parametrize("below", ["", "/container"])

@@ -60,6 +60,8 @@ class LinkProbes(Controller):
         self._vips = frozenset(config.vips)
         self._of_nodes: set[Address] = set()
         self._turn = 0
+        self.were_cut_off: set[int] = set()
+        """Groups, under the last farmd. This one knows no MAC from before the fault, so only a peer ends it."""
 
     @property
     def hosts(self) -> list[Address]:
@@ -85,7 +87,8 @@ class LinkProbes(Controller):
                 continue
             if record.misses_peer:
                 kind = NETWORK_SPLIT if one.has_reached_peers else NETWORK_ALWAYS_SPLIT
-                yield kind(nodes=sorted([me, peers[node]]), interface=link.name)
+                first, second = sorted([me, peers[node]])  # Both then say the same.
+                yield kind(peer=first, other=second, interface=link.name)
             elif percent := round(100 * record.loss):
                 kind = PACKETS_LOST if record.has_third else PACKETS_LOST_BETWEEN
                 yield kind(server=me, other=peers[node], interface=link.name, percent=percent)
@@ -105,7 +108,7 @@ class LinkProbes(Controller):
                 if address in one.probe.own.network and address not in self._vips and node not in one.peers.values():
                     one.peers[address] = node
             self._learn(one, known)
-            believed = macs | one.macs if one.record.misses_peer else one.macs | macs
+            believed = one.macs | macs if one.record.hears_peer else macs | one.macs
             one.macs = {host: believed[host] for host in one.hosts if host in believed}
 
     async def run(self) -> None:
@@ -120,14 +123,15 @@ class LinkProbes(Controller):
         links = list(self._links)
         due = {links[(self._turn + place) % len(links)] for place in range(_LINKS_A_STEP) if links}
         self._turn += _LINKS_A_STEP
-        judged = {link for link in due if self._ask(self._links[link])}
+        doubted = {link for group in self.were_cut_off for link in self._of_group.get(group, ())}
+        judged = {link for link in due if self._ask(self._links[link], is_doubted=link in doubted)}
         dead = {link for link, one in self._links.items() if one.record.is_dead}
         news = {group: not own & dead for group, own in self._of_group.items() if (own & dead or own) & judged}
         await self._on_round(news)
         # A whole pause also after a late step: the answers need their time.
         return StepResult(again_s=self.every_s)
 
-    def _ask(self, link: TriedLink) -> bool:
+    def _ask(self, link: TriedLink, *, is_doubted: bool) -> bool:
         """Take one round. Returns whether the last one has shown that the link works, or that it is dead."""
         macs, overheard = link.probe.read()
         answered = {host for host, mac in macs.items() if link.macs.get(host, mac) == mac}
@@ -135,8 +139,10 @@ class LinkProbes(Controller):
             link.record = LinkRecord()
             return False
         self._learn(link, overheard)
-        link.record.note(answered)
         link.has_reached_peers |= not answered.isdisjoint(link.peers)
+        if is_doubted and not link.has_reached_peers:
+            answered.clear()
+        link.record.note(answered)
         peer, *others = link.peers
         hosts = link.record.to_ask(peer, [*others[:1], *link.hosts, *others[1:]])
         link.probe.ask(hosts, overhears=link.record.needs_third)

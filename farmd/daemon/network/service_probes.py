@@ -96,6 +96,7 @@ class ServiceProbes(Controller):
         self._meanings = ProbeMeanings(config, self._link_probes.names)
         self._file = StateFile[list[str]](config.run_dir / "probes.json", [])
         self._inherited = self._meanings.subjects(self._file.read())
+        self._link_probes.were_cut_off = {NETWORKS.index(one) for one in self._inherited if one in NETWORKS}
         self._worse = set(self._inherited)
         """The subjects that fail here and pass elsewhere."""
         self._ports = OwnerPorts(config, self._inherited)

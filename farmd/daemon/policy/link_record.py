@@ -46,6 +46,11 @@ class LinkRecord:
         return self._silent_rounds > 1
 
     @property
+    def hears_peer(self) -> bool:
+        """Whether the peer has answered the last question."""
+        return self._of(self.peer).endswith("+")
+
+    @property
     def misses_peer(self) -> bool:
         """Whether the peer has stopped answering."""
         return self._of(self.peer).endswith("-" * _TRIES)

@@ -69,7 +69,7 @@ PORT_CUT_OFF = NETWORK_CUT_OFF.variant(
 )
 NETWORK_SPLIT = error(
     "vip-network-split",
-    "{nodes} do not reach each other on {interface}, which has VIPs, so clients there may reach only one of them",
+    "{peer} and {other} do not reach each other on {interface}, which has VIPs, so clients may reach only one",
     "Check their switch ports and VLAN, and the links between the switches. farmd cannot tell which node is cut off: "
     "`farmctl drain NODE` moves the clients away from one",
     runbook="some-clients-fail",

@@ -81,7 +81,7 @@ def heard(
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
     include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
     """
-    addresses = (*config.vips, *config.me.addresses)
+    addresses = {*config.vips, *config.me.addresses}
     found = {read_claim(frame, addresses) for capture in captures for frame in queued(capture, _AT_ONCE)}
     stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
     return {one for one in found if one and one[0] in config.shared_vips and one[1] != config.virtual_mac}, stolen
@@ -124,10 +124,11 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
 
 
 def _ask(wire: PacketSocket, vips: Sequence[Address], mac: bytes, source: IPv6Address | None) -> Iterator[AddressClaim]:
+    known = set(vips)
     for _ in range(_ATTEMPTS):
         for vip in vips:
             wire.send(_question(vip, mac, source))
-        yield from (claim for frame in arriving(wire, _PATIENCE_S) if (claim := read_claim(frame, vips)))
+        yield from (claim for frame in arriving(wire, _PATIENCE_S) if (claim := read_claim(frame, known)))
 
 
 def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:
@@ -136,10 +137,10 @@ def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:
     return neighbour.solicitation(mac, source, vip)
 
 
-def read_claim(frame: bytes, vips: Sequence[Address]) -> AddressClaim | None:
+def read_claim(frame: bytes, vips: Collection[Address]) -> AddressClaim | None:
     """Which VIP a frame announces, and at which MAC; None if it announces none of them."""
-    for vip in vips:
-        if isinstance(vip, IPv4Address) and neighbour.is_arp_from(frame, vip):
-            return vip, frame[22:28]
+    sender = IPv4Address(frame[28:32].ljust(4))
+    if neighbour.is_arp_from(frame, sender) and sender in vips:
+        return sender, frame[22:28]
     claim = neighbour.discovered(frame)
     return claim if claim is not None and claim[0] in vips else None

@@ -6,6 +6,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Collection, Iterator
+from functools import lru_cache
 from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_interface
 
 from farmd.base.errors import reason
@@ -22,6 +23,9 @@ BGP_HOME, BGP_SIGNAL = "farmd-vips", "farmd-bgp"
 """See `farmd.host.vips.announcing`."""
 VIP_HOMES = frozenset({"lo", BGP_HOME})
 """The interfaces on which farmd keeps VIPs."""
+_address = lru_cache(1024)(ip_address)
+_interface = lru_cache(1024)(ip_interface)
+"""Making these objects takes longer than asking the kernel."""
 
 
 def places() -> dict[Address, tuple[str, ...]]:
@@ -55,7 +59,7 @@ def on_interface(index: int) -> list[Address]:
 def with_networks(only: Collection[int] | None = None) -> list[tuple[IPv4Interface | IPv6Interface, int]]:
     """Every address with its network, and the index of its interface; `only` names such indexes. Raises OSError."""
     found = (one for one in _read() if only is None or one[2] in only)
-    return [(ip_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in found]
+    return [(_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in found]
 
 
 def beyond_host() -> set[Address]:
@@ -72,4 +76,4 @@ def _read() -> Iterator[tuple[Address, int, int, int]]:
         values = fields(data, start + _MESSAGE.size, end)
         # On a point-to-point link IFA_ADDRESS is the peer's; IFA_LOCAL is ours.
         if packed := values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS):
-            yield ip_address(packed), prefix, ifindex, scope
+            yield _address(packed), prefix, ifindex, scope

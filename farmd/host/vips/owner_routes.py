@@ -8,8 +8,6 @@ from farmd.config.module.values import ModuleRoute
 
 _PROTOCOL = "246"
 """Marks them as farmd's, so that removing one never hits an equal one of the host. Linux assigns it to nobody."""
-_KEEPALIVED = "18"
-"""After a take-over from keepalived, its copy of a route may still be there."""
 _RULE_PRIORITY = "16384"
 """Without a fixed priority, the kernel would add the same rule again each time."""
 _TIMEOUT_S = 5.0
@@ -24,14 +22,13 @@ async def ensure(route: ModuleRoute) -> str:
 
 async def remove(route: ModuleRoute) -> None:
     """Remove `route` if it is there. Raises OSError if `ip` cannot be run."""
-    for protocol in (_PROTOCOL, _KEEPALIVED):
-        await programs.run_async(_command(route, "del", protocol), _TIMEOUT_S)
+    await programs.run_async(_command(route, "del"), _TIMEOUT_S)
 
 
-def _command(route: ModuleRoute, verb: str, protocol: str = _PROTOCOL) -> list[str]:
+def _command(route: ModuleRoute, verb: str) -> list[str]:
     words = route.ip.split()
     # In "via inet6 ADDRESS", an IPv4 route has an IPv6 gateway.
     is_ipv6 = "-6" in words or any(word.count(":") > 1 for word in route.ip.partition("via inet6")[0].split())
     start = ["rule", verb, "priority", _RULE_PRIORITY] if route.is_rule else ["route", verb]
     # Of two equal keywords the last counts, so the module's own words come last.
-    return ["ip", "-6" if is_ipv6 else "-4", *start, "protocol", protocol, *(one for one in words if one != "-6")]
+    return ["ip", "-6" if is_ipv6 else "-4", *start, "protocol", _PROTOCOL, *(one for one in words if one != "-6")]
