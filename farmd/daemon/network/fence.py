@@ -14,6 +14,8 @@ from farmd.filter.control import purge
 from farmd.filter.lone_fence import LoneFence
 from farmd.findings.catalogue.network import NO_KERNEL_FENCE
 from farmd.findings.finding import Finding
+from farmd.host.net.routes import FAR, first_hop
+from farmd.host.vips.routed import hops_to
 
 
 class BalancerFence(Controller):
@@ -30,7 +32,7 @@ class BalancerFence(Controller):
         """Loads the fence, or removes what an earlier farmd has left in the kernel."""
         super().__init__()
         self._config = config
-        self._ifindexes = self._present()
+        self._ifindexes: set[int] = set()
         self._findings: list[Finding] = []
         self.fence: LoneFence | None = None
         if not config.has_database:
@@ -38,6 +40,7 @@ class BalancerFence(Controller):
             return
         try:
             refuse_time_namespace()
+            self._ifindexes = self._present()
             self.fence = LoneFence(config.pin_dir, self._ifindexes)
         except (FarmError, OSError) as error:
             why = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else str(error)
@@ -46,7 +49,7 @@ class BalancerFence(Controller):
                 purge(config.pin_dir)
 
     async def step(self) -> StepResult:
-        """Fence interfaces that were made again."""
+        """Fence interfaces that were made again, or that a new route uses."""
         if self.fence is None:
             return StepResult(again_s=UNTIL_WOKEN)
         if (now := self._present()) != self._ifindexes:
@@ -59,4 +62,17 @@ class BalancerFence(Controller):
         return ControllerStatus(findings=self._findings)
 
     def _present(self) -> set[int]:
-        return {index for index, name in socket.if_nameindex() if name in self._config.interfaces}
+        # An interface stays fenced when its route goes: the route may come back while farmd hangs.
+        return client_interfaces(self._config) | (self._ifindexes & dict(socket.if_nameindex()).keys())
+
+
+def client_interfaces(config: FarmConfig) -> set[int]:
+    """Return the indexes of the interfaces by which a database may answer its clients. Raises OSError.
+
+    A rented server often has its member address on a private network, while clients come by the public one.
+    """
+    groups = config.fenced
+    vips = {rule.vip for rule in config.rules if rule.group in groups}
+    hops = (*hops_to(vips, config.interfaces).values(), *map(first_hop, FAR.values()))
+    named = {index for index, name in socket.if_nameindex() if name in config.interfaces}
+    return named | {hop.index for hop in hops if hop is not None}

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import json
 import socket
+from collections.abc import Collection
 from contextlib import suppress
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import FarmConfig
 from farmd.host.firewall.openings import Network, run
 from farmd.host.net import addresses, interfaces
+from farmd.host.vips.routed import hops_to
 from farmd.model.rules import Address
 
 
@@ -25,12 +27,23 @@ def networks() -> dict[str, list[Network]]:
     return found
 
 
-def of_clients(config: FarmConfig, vip: Address | None) -> list[str]:
-    """The service interfaces in the network of `vip`, or all of them for a VIP that is routed here."""
+def of_clients(config: FarmConfig, vips: Collection[Address | None]) -> dict[Address | None, list[str]]:
+    """For each VIP, the service interfaces in its network, or all of them for a VIP that is routed here."""
     # Even in native mode, the firewall sees a bridge or bond, not its port.
     names = list(dict.fromkeys(map(interfaces.top_of, interfaces.for_clients(config))))
     known = networks()
-    return [name for name in names if vip and any(vip in one for one in known.get(name, ()))] or names
+    hops = {} if config.filters else hops_to({vip for vip in config.host_vips if vip in vips}, names)
+
+    def is_on(vip: Address, name: str) -> bool:
+        return any(vip in network for network in known.get(name, ()))
+
+    found = {vip: [name for name in names if vip and is_on(vip, name)] or names for vip in vips}
+    for vip, hop in hops.items():
+        # A provider's floating IP comes by the public interface. A default route alone opens no private VIP there.
+        name = socket.if_indextoname(hop.index)
+        if name not in names and (vip.is_global or is_on(vip, name)):
+            found[vip] = [*found[vip], name]
+    return found
 
 
 def of_source(source: Network, own: Address) -> list[str]:

@@ -8,6 +8,7 @@ must reach all members before any of them knows it. A mirror's port is for its o
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from ipaddress import ip_network
 
 from farmd.config.farm.values import API_PORT, FarmConfig
@@ -30,8 +31,9 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
         found += _for_networks(own, [*more, *others] if own == first else others, ports)
     if config.me.role is Role.NODE:
         elsewhere = {one.name for one in config.modules if one.pair and config.me.name not in one.pair.nodes}
-        for rule in (one for one in config.service_rules if config.groups[one.group].name not in elsewhere):
-            found += for_clients(config, rule.protocol, rule.ports, rule.vip.version, rule.vip)
+        rules = (one for one in config.service_rules if config.groups[one.group].name not in elsewhere)
+        if services := [(rule.protocol, rule.ports, rule.vip.version, rule.vip) for rule in rules]:
+            found += _for_services(config, services)
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:
             found += [one for peer in module.pair.nodes for one in for_peer(config, peer, module.pair.port)]
@@ -47,15 +49,20 @@ def for_clients(
     config: FarmConfig, protocol: str, ports: range, version: int, vip: Address | None = None
 ) -> list[Opening]:
     """A service's ports, on each interface that its clients come by. Raises KernelError."""
-    names = cards.of_clients(config, vip)
-    found = [
-        Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients", str(vip or "")) for name in names
-    ]
-    if config.filters and protocol == "tcp" and len(ports) == 1:
-        # Nodes try such a port at each other's first address, and refuse a switchover if it is silent.
-        checks = (one for node in config.nodes for one in for_peer(config, node.name, ports[0], "port checks"))
-        found += [one for one in checks if one.interface not in names]
-    return found
+    return list(_for_services(config, [(protocol, ports, version, vip)]))
+
+
+def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, Address | None]]) -> Iterator[Opening]:
+    """Each service is the arguments of `for_clients`. The kernel is asked once for all of them."""
+    names = cards.of_clients(config, {vip for *_, vip in services})
+    for_checks = cache(lambda peer, port: for_peer(config, peer, port, "port checks"))
+    for protocol, ports, version, vip in services:
+        for name in names[vip]:
+            yield Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients", str(vip or ""))
+        if config.filters and protocol == "tcp" and len(ports) == 1:
+            # Nodes try such a port at each other's first address, and refuse a switchover if it is silent.
+            checks = (one for node in config.nodes for one in for_checks(node.name, ports[0]))
+            yield from (one for one in checks if one.interface not in names[vip])
 
 
 def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "replication") -> list[Opening]:

@@ -8,6 +8,7 @@ import os
 import socket
 import struct
 from collections.abc import Iterable
+from dataclasses import dataclass
 from enum import Enum, auto
 from ipaddress import ip_address
 
@@ -60,6 +61,30 @@ def way(destination: Address, source: Address | None = None) -> KernelWay:
         return KernelWay.NONE if error.errno == errno.ENETUNREACH else KernelWay.OTHER
 
 
+@dataclass(frozen=True, slots=True)
+class FirstHop:
+    """How a packet leaves this host."""
+
+    index: int
+    """Of the interface."""
+    router: Address | None = None
+    prefix_length: int = 0
+    """Of the route that has matched."""
+
+
+def first_hop(destination: Address, index: int = 0) -> FirstHop | None:
+    """Return how a packet leaves, by the interface `index` or by any. None if it does not. OSError for a lack."""
+    with may_be_gone():
+        data, start, end = _ask(destination, None, _AS_IN_TABLE, index)
+        if _way_of(data, start, end) in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
+            prefix_length = _MESSAGE.unpack_from(data, start)[1]
+            data, start, end = _ask(destination, None, 0, index)  # This chooses one of several next hops.
+            found = fields(data, start + _MESSAGE.size, end)
+            router = ip_address(found[_GATEWAY]) if _GATEWAY in found else None
+            return FirstHop(struct.unpack("=i", found[_INTERFACE])[0], router, prefix_length)
+    return None
+
+
 def local_interface(own: Address) -> str:
     """The interface that has the address `own`. Raises OSError, also if none has it.
 
@@ -90,12 +115,14 @@ def advertised_s(destination: Address, source: Address) -> float | None:
     return float(_EXPIRES.unpack_from(info)[0] / 100) if info else 0.0
 
 
-def _ask(destination: Address, source: Address | None, flags: int = 0) -> tuple[bytes, int, int]:
+def _ask(destination: Address, source: Address | None, flags: int = 0, index: int = 0) -> tuple[bytes, int, int]:
     bits = destination.max_prefixlen
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
     for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
         if address is not None:
             question += attribute(kind, address.packed)
+    if index:
+        question += attribute(_INTERFACE, struct.pack("=i", index))
     (answer,) = dump(socket.NETLINK_ROUTE, _GET_ROUTE, question, REQUEST)
     return answer
 

@@ -16,32 +16,28 @@ lets the answers in: Linux refuses what comes from outside with one of its own a
 
 from __future__ import annotations
 
-import errno
 import socket
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from ipaddress import ip_address
 
 from farmd.base import programs
+from farmd.host.net import policy_routing
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import number_of
-from farmd.host.net.netlink import GONE, attempt, talk
+from farmd.host.net.netlink import refusals
+from farmd.host.net.policy_routing import PolicyRule, add_rule, delete_rule, policy_rules
+from farmd.host.net.routes import FirstHop
+from farmd.host.vips.routed import hops_to
 from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
 
-_TO_TABLE, _GO_TO = 1, 2
 _TABLE = 4804
-_ONLINK = 4
-_NO_ROUTE = {errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES}
-_OURS = {"priority": 0, "action": _TO_TABLE, "protocol": 2}
-"""Our rules claim to be the kernel's (protocol 2), because systemd-networkd removes all other foreign rules."""
-_LOCAL = _OURS | {"table": 255}
-_STANDS_IN = _LOCAL | {"protocol": 4}
-"""A temporary copy of `_LOCAL`. It has another protocol, because Linux refuses two identical rules."""
-_SAID = ("priority", "table", "goto", "dst", "src", "iifname", "fwmark", "ip_proto", "dport_range", "protocol")
-
-_RoutingRule = dict[str, Any]
-"""A routing rule, as arguments for pyroute2."""
+_INCOMING, _ELSEWHERE, _REST = 4804, 4805, 4806
+"""The priorities of our rules. They claim to be the kernel's, because systemd-networkd removes other foreign rules."""
+_LOCAL = PolicyRule(0, table=255)
+_STANDS_IN = _LOCAL._replace(protocol=policy_routing.STATIC)
+"""A temporary copy of `_LOCAL`, which its protocol tells apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +45,7 @@ class WayOut:
     """Where clients of the farm send to, seen from this server."""
 
     interfaces: Sequence[str]
-    """The service interfaces. The first on which this server has an address is used."""
+    """The service interfaces. The first on which this server has an address is used, unless a route says more."""
     own: Sequence[Address]
     """This server's preferred source addresses."""
     mac: bytes | None
@@ -66,107 +62,92 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
     """
     for version in (4, 6):
         led, left = ([_led(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure))
-        talk("routes to other servers", partial(_follow, version=version, led=led, left=left, way=way))
+        with refusals("routes to other servers"):
+            _follow(version, led, left, way)
 
 
-def _follow(route: Any, version: int, led: list[_RoutingRule], left: list[_RoutingRule], way: WayOut) -> None:
-    family = socket.AF_INET if version == 4 else socket.AF_INET6
-    there = [rule for rule in _rules(route, family) if _is_ours(rule)]
+def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: WayOut) -> None:
+    there = set(filter(_is_ours, policy_rules(version)))
     led += [rule for rule in left if rule in there]
-    vips = {rule["dst"] for rule in led}
-    incoming = [_LOCAL | {"priority": 4804, "iifname": name} for name in way.interfaces]
-    entries = [_OURS | {"action": _GO_TO, "goto": 4804, "dst": vip} for vip in vips]
-    wanted = [_LOCAL | {"priority": 4806}, *led, *incoming, *entries] if led else []
-    ended = [rule for rule in there if rule not in wanted]
+    vips = {rule.destination for rule in led}
+    wanted = []
+    if led:
+        cards = {*way.interfaces, *_make_ways(version, set(map(ip_address, vips)), way)}
+        wanted = [_LOCAL._replace(priority=_REST), *dict.fromkeys(led)]
+        wanted += [_LOCAL._replace(priority=_INCOMING, incoming=name) for name in sorted(cards)]
+        wanted += [PolicyRule(0, goto=_INCOMING, destination=vip) for vip in vips]
+    ended = sorted(there.difference(wanted))  # By priority: a rule that jumps goes before the rules it leads to.
     for rule in ended:
-        route.rule("del", family=family, **rule)
-        if "dport_range" in rule:
-            _reset(rule["dst"], *rule["dport_range"].split(":"))
-    for vip in {rule["dst"] for rule in ended if "dst" in rule} - vips:
-        attempt(partial(route.route, "del", dst=vip, table=_TABLE), GONE)
-        for known in list(route.get_neighbours(dst=vip)):
-            attempt(partial(route.neigh, "del", dst=vip, ifindex=known["ifindex"]), GONE)
-    _make_ways(route, version, vips, way)
+        delete_rule(version, rule)
+    _reset([rule for rule in ended if rule.ip_protocol == socket.IPPROTO_TCP])
+    if gone := {rule.destination for rule in ended if rule.destination} - vips:
+        for vip in gone:
+            policy_routing.delete_host_route(_TABLE, ip_address(vip))
+        policy_routing.delete_neighbours(gone)
     for rule in wanted:
         if rule not in there:
-            route.rule("add", family=family, **rule)
-    _come_first(route, family)
+            add_rule(version, rule)
+    _come_first(version)
 
 
-def _led(rule: Rule) -> _RoutingRule:
-    ports = f"{max(rule.ports[0], 1)}:{min(rule.ports[-1], 65534)}"  # Routing rules refuse ports 0 and 65535.
-    to = {"dst": str(rule.vip), "ip_proto": PROTOCOL_NUMBER[rule.protocol], "dport_range": ports}
-    return _OURS | to | {"priority": 4805, "table": _TABLE}
+def _led(rule: Rule) -> PolicyRule:
+    ports = max(rule.ports[0], 1), min(rule.ports[-1], 65534)  # Routing rules refuse ports 0 and 65535.
+    protocol = PROTOCOL_NUMBER[rule.protocol]
+    return PolicyRule(_ELSEWHERE, _TABLE, destination=rule.vip.packed, ip_protocol=protocol, ports=ports)
 
 
-def _reset(vip: str, first: str, last: str) -> None:
-    """Reset this server's own connections to these ports; a client that waits for an answer would wait forever."""
-    to = f"[{vip}]" if ":" in vip else vip
-    ports = ["dport", ">=", f":{first}", "dport", "<=", f":{last}"]
-    programs.run(["ss", "-HKtn", "dst", to, *ports])
+def _reset(rules: Sequence[PolicyRule]) -> None:
+    """Reset this server's own connections by these rules; a client that waits for an answer would wait forever."""
+    by_ports = defaultdict(list)
+    for rule in rules:
+        vip = ip_address(rule.destination)
+        by_ports[rule.ports].append(f"dst [{vip}]" if vip.version == 6 else f"dst {vip}")
+    for (first, last), vips in by_ports.items():
+        programs.run(["ss", "-HKtn", *f"( {' or '.join(vips)} ) dport >= :{first} dport <= :{last}".split()])
 
 
-def _is_ours(rule: _RoutingRule) -> bool:
-    return _TABLE in (rule.get("goto"), rule.get("table")) or rule["priority"] in (4804, 4806)
+def _is_ours(rule: PolicyRule) -> bool:
+    is_like_ours = rule.goto == _INCOMING or rule.table == _TABLE or rule.priority in (_INCOMING, _REST)
+    return is_like_ours and not rule.selects_more
 
 
-def _make_ways(route: Any, version: int, vips: Collection[str], way: WayOut) -> None:
-    """Add routes and neighbour entries for `vips`. The routes name a source, or IPv6 would choose the VIP itself."""
-    there = [each for each in places().items() if each[0].version == version and str(each[0]) not in vips]
-    for name in way.interfaces:
-        mine = [address for address, names in there if name in names and not address.is_link_local]
-        if mine:
-            source = next((address for address in way.own if address in mine), mine[0])
-            index = number_of(name)
-            for vip in vips:
-                hop = _next_hop(route, vip, index) if way.mac is None else {}
-                route.route("replace", dst=vip, oif=index, prefsrc=str(source), table=_TABLE, **hop)
-                if way.mac is not None:
-                    route.neigh("replace", dst=vip, lladdr=way.mac.hex(":"), ifindex=index)
-            return
+def _make_ways(version: int, vips: set[Address], way: WayOut) -> set[str]:
+    """Add routes and neighbour entries for `vips`, and return the interfaces that they use.
 
-
-def _next_hop(route: Any, vip: str, index: int) -> dict[str, Any]:
-    """The router that leads to `vip` from an interface, as arguments for a route; none if `vip` is a neighbour.
-
-    Asked about one interface, the kernel passes over the VIP's local route. A rented server's router is in none of its
-    networks, hence `onlink`.
+    The routes name a source, or IPv6 would choose the VIP itself.
     """
-    found: list[Any] = []
-    attempt(lambda: found.extend(route.route("get", dst=vip, oif=index)), _NO_ROUTE)
-    router = found[0].get("gateway") if found else None
-    return {"gateway": router, "flags": _ONLINK} if router else {}
+    sources: dict[str, Address] = {}
+    for address, names in sorted(places().items(), key=lambda place: place[0] not in way.own):
+        if address.version == version and address not in vips and not address.is_link_local:
+            sources = dict.fromkeys(names, address) | sources
+    on_link = next((FirstHop(number_of(name)) for name in way.interfaces if name in sources), None)
+    hops = hops_to(vips, way.interfaces) if way.mac is None else {}
+    cards = {index: name for index, name in socket.if_nameindex() if name in sources}
+    used = set()
+    for vip in vips:
+        if hop := next((one for one in (hops.get(vip), on_link) if one and one.index in cards), None):
+            used.add(cards[hop.index])
+            policy_routing.set_host_route(_TABLE, vip, hop, sources[cards[hop.index]])
+            if way.mac is not None:
+                policy_routing.set_neighbour(hop.index, vip, way.mac)
+    return used
 
 
-def _come_first(route: Any, family: int) -> None:
-    """Move the rule for local addresses behind our rules. A stand-in keeps it from ever being missing.
-
-    The kernel puts a new rule behind all others of its priority.
-    """
-    change = partial(route.rule, family=family)
-    rules = [rule for rule in _rules(route, family) if rule["priority"] == 0]
+def _come_first(version: int) -> None:
+    """Move the rule for local addresses behind our rules. A stand-in keeps it from ever being missing."""
+    rules = [rule for rule in policy_rules(version) if rule.priority == 0]
     if _STANDS_IN in rules:  # An earlier call was interrupted.
         if _LOCAL not in rules:
-            change("add", **_LOCAL)
-        change("del", **_STANDS_IN)
-        _come_first(route, family)
+            add_rule(version, _LOCAL)
+        delete_rule(version, _STANDS_IN)
+        _come_first(version)
         return
     last = max((place for place, rule in enumerate(rules) if _is_ours(rule)), default=0)
-    early = [rule for rule in rules[:last] if rule | _OURS == _LOCAL]
+    early = [rule for rule in rules[:last] if rule._replace(protocol=_LOCAL.protocol) == _LOCAL]
     if early:
-        change("add", **_STANDS_IN)
+        add_rule(version, _STANDS_IN)
         for rule in early:
-            change("del", **rule)
+            delete_rule(version, rule)
         if _LOCAL not in rules[last:]:
-            change("add", **_LOCAL)
-        change("del", **_STANDS_IN)
-
-
-def _rules(route: Any, family: int) -> list[_RoutingRule]:
-    """All routing rules, in order. None without IPv6."""
-    return [
-        {"priority": 0, "action": rule["action"]}
-        | {name: value for name in _SAID if (value := rule.get_attr(f"FRA_{name.upper()}"))}
-        for rule in route.get_rules()
-        if rule["family"] == family
-    ]
+            add_rule(version, _LOCAL)
+        delete_rule(version, _STANDS_IN)

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the interface and the router behind which a provider routes a VIP.
+
+This host has the VIP itself, so the kernel's route to it is the local one. The route to an address beside it tells.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection
+
+from farmd.host.net.addresses import BGP_SIGNAL, VIP_HOMES, with_networks
+from farmd.host.net.routes import FirstHop, first_hop
+from farmd.model.rules import Address
+
+
+def hops_to(vips: Collection[Address], preferred: Collection[str]) -> dict[Address, FirstHop]:
+    """Return the way that packets would take to each VIP if this host did not have it. Raises OSError.
+
+    The longest prefix wins, and then the `preferred` interfaces. A VIP without any route is left out.
+    """
+    names = dict(socket.if_nameindex())
+    indexes = [index for wanted in preferred for index, name in names.items() if name == wanted]
+    held = [one for one, index in with_networks() if names.get(index) not in (*VIP_HOMES, BGP_SIGNAL)]
+    networks = {one.network for one in held if one.ip not in vips}
+    # A floating IPv6 address is set up with its whole /64, in which this host has no neighbours.
+    own_bits = {one.ip: one.max_prefixlen - one.network.prefixlen for one in held if one.network not in networks}
+    found = {}
+    for vip in vips:
+        # Asked about one interface, the kernel passes over the local route of a VIP that is on another.
+        hops = [first_hop(vip, index) for index in indexes]
+        hops.append(_hop_beside(vip, own_bits.get(vip, 0)))
+        if best := max(filter(None, hops), key=lambda hop: hop.prefix_length, default=None):
+            found[vip] = best
+    return found
+
+
+def _hop_beside(vip: Address, first_bit: int) -> FirstHop | None:
+    """Return the hop of the nearest address whose route covers `vip`, too."""
+    for bit in range(first_bit, vip.max_prefixlen):
+        hop = first_hop(type(vip)(int(vip) ^ (1 << bit)))
+        if hop is not None and hop.prefix_length < vip.max_prefixlen - bit:
+            return hop
+    return None
