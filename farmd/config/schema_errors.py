@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from functools import reduce
+from functools import lru_cache, reduce
 from operator import getitem
 from pathlib import Path as FilePath
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from pydantic import ValidationError as PydanticError
 from pydantic_core import ErrorDetails
@@ -52,7 +52,9 @@ _BOUNDS = {
 
 def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
     """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each error."""
-    return _read(shape, text, path)[0]
+    with suppress(ConfigError):
+        return cast(_T, _read_once(shape, text)[0])
+    return _read(shape, text, path)[0]  # For an error that names the file.
 
 
 def plainly(shape: type[Table], text: str) -> str:
@@ -61,9 +63,15 @@ def plainly(shape: type[Table], text: str) -> str:
     A text that has only plain spellings, or has an error, comes back as it is.
     """
     with suppress(ConfigError):
-        if respelt := _read(shape, text, FilePath())[1]:
+        if respelt := _read_once(shape, text)[1]:
             return with_spellings(text, respelt)
     return text
+
+
+@lru_cache(64)
+def _read_once(shape: type[Table], text: str) -> tuple[Table, dict[Path, object]]:
+    """One change reads the same texts dozens of times, from several folders."""
+    return _read(shape, text, FilePath())
 
 
 def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, object]]:

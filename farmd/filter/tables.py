@@ -12,6 +12,7 @@ import random
 from array import array
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
+from itertools import pairwise
 from typing import Any
 
 from farmd.config.farm.config_id import config_id
@@ -150,11 +151,14 @@ def _fill_rules(table: Any, numbers: Mapping[Address, int], rules: Sequence[Rule
         entry.number, entry.group, entry.affinity = rule.index, rule.group, _AFFINITIES[rule.affinity]
         entry.fenced = rule.group in fenced
     places: dict[bytes, int] = {bytes(2 * _PAGE_PORTS): 0}  # page 0 has no rules
-    for (vip, protocol), ports in port_maps(rules).items():
-        service = service_of(numbers[vip], protocol)
-        table.services[service].pages = [
-            places.setdefault(page.tobytes(), len(places)) for page in batched_pages(ports)
-        ]
+    by_service: dict[int, list[Rule]] = {}
+    for rule in rules:
+        by_service.setdefault(service_of(numbers[rule.vip], rule.protocol), []).append(rule)
+    for service, its_rules in by_service.items():
+        pages: list[int] = []
+        for content, count in _page_runs(its_rules):
+            pages += [places.setdefault(content, len(places))] * count
+        table.services[service].pages = pages
     for content, place_ in places.items():
         ffi.memmove(table.pages[place_].rules, content, len(content))
     book = RuleBook(rules)
@@ -163,15 +167,15 @@ def _fill_rules(table: Any, numbers: Mapping[Address, int], rules: Sequence[Rule
             table.orphans[service_of(numbers[vip], protocol)] = orphan.index
 
 
-def port_maps(rules: Sequence[Rule]) -> dict[tuple[Address, Protocol], array[int]]:
-    """For each VIP and protocol the number of every port's rule; 0: none."""
-    found: dict[tuple[Address, Protocol], array[int]] = {}
+def _page_runs(rules: Sequence[Rule]) -> Iterator[tuple[bytes, int]]:
+    """Yield the pages of one VIP and protocol in order, each with how often it repeats.
+
+    A page has the number of each port's rule, or 0. Pages differ only around the ends of rules.
+    """
+    ports = array("H", [0]) * 65536
+    edges = {0, len(ports) // _PAGE_PORTS}
     for rule in rules:
-        ports = found.setdefault((rule.vip, rule.protocol), array("H", bytes(2 * 65536)))
         ports[rule.ports.start : rule.ports.stop] = array("H", [rule.index]) * len(rule.ports)
-    return found
-
-
-def batched_pages(ports: array[int]) -> Iterator[array[int]]:
-    """The numbers of a port map, page by page."""
-    return (ports[at : at + _PAGE_PORTS] for at in range(0, len(ports), _PAGE_PORTS))
+        edges |= {port // _PAGE_PORTS + step for port in (rule.ports[0], rule.ports[-1]) for step in (0, 1)}
+    for first, following in pairwise(sorted(edges)):
+        yield ports[first * _PAGE_PORTS : (first + 1) * _PAGE_PORTS].tobytes(), following - first

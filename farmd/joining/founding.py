@@ -9,7 +9,7 @@ import os
 import shutil
 import socket
 from collections.abc import Mapping
-from ipaddress import IPv4Interface, IPv6Interface, ip_address
+from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, IPv6Network, ip_address
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason, writing
@@ -143,15 +143,27 @@ def address_beside(other: Address) -> Address:
 
 def why_reserved(other: Address) -> str:
     """Why no host in this server's networks can have `other`; "" if one can."""
-    for own in _interfaces():
-        if other.version == 4 and own.network.num_addresses > 2 and other in (own.network[0], own.network[-1]):
-            return f"it is the network or broadcast address of {own.network}, so no client can connect to it"
-    return ""
+    return reserved_addresses().get(other, "")
+
+
+def reserved_addresses() -> dict[Address, str]:
+    """Return the addresses that no host in this server's networks can have, each with the reason."""
+    return {
+        address: f"it is the network or broadcast address of {network}, so no client can connect to it"
+        for network in own_networks()
+        if network.version == 4 and network.num_addresses > 2
+        for address in (network.network_address, network.broadcast_address)
+    }
 
 
 def is_beside(other: Address) -> bool:
     """Whether `other` belongs to a network that this server is in."""
-    return any(other in own.network and own.network.prefixlen < own.max_prefixlen for own in _interfaces())
+    return any(other in network for network in own_networks())
+
+
+def own_networks() -> set[IPv4Network | IPv6Network]:
+    """Return the networks in which this server can have neighbours."""
+    return {own.network for own in _interfaces() if own.network.prefixlen < own.max_prefixlen}
 
 
 def address_towards(other: Address) -> Address:

@@ -7,7 +7,7 @@ import hashlib
 import json
 from dataclasses import fields, is_dataclass, replace
 from enum import StrEnum
-from functools import cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 from farmd.config.farm.values import Delivery, FarmConfig, Member, Profile, Timing
@@ -90,12 +90,21 @@ def hashed_text(value: object) -> str:
     """Return `repr(value)`, but with the fixed names of `_HASHED`."""
     if isinstance(value, StrEnum):
         return _HASHED[type(value)] % (value.upper().replace("-", "_"), value.value)
-    if is_dataclass(value):  # Unlike `format`, `%` fails if a new field has no place in the text.
-        return _HASHED[type(value)] % tuple(hashed_text(getattr(value, one.name)) for one in fields(value))
+    if is_dataclass(value):
+        return _rule_text(value) if isinstance(value, Rule) else _record_text(value)
     if isinstance(value, list | tuple):
         items = ", ".join(map(hashed_text, value))
         return f"[{items}]" if isinstance(value, list) else f"({items}{',' * (len(value) == 1)})"
     return repr(value)
+
+
+def _record_text(value: Any) -> str:
+    # Unlike `format`, `%` fails if a new field has no place in the text.
+    return _HASHED[type(value)] % tuple(hashed_text(getattr(value, one.name)) for one in fields(value))
+
+
+_rule_text = lru_cache(2048)(_record_text)
+"""One change numbers its configurations many times, and rules are most of them."""
 
 
 def _digest(hash_key: bytes, parts: object) -> int:

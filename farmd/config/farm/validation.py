@@ -307,10 +307,11 @@ def _rules(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(path, f'two rules are named "{name}"', "Give each rule a name of its own.")
     yield from _overlaps(file)
     yield from _affinities(file)
-    vips = [str(vip.address) for vip in file.vip]
+    addresses = {vip.address for vip in file.vip}
     groups = group_names(file)
     for i, rule in enumerate(file.rule):
-        if str(rule.vip) not in vips:
+        if rule.vip not in addresses:
+            vips = [str(vip.address) for vip in file.vip]
             step = f'Add a [[vip]] with address = "{rule.vip}".'
             yield ValidationError(
                 ("rule", i, "vip"), f"there is no VIP {rule.vip}", suggestion(str(rule.vip), vips, step)

@@ -7,9 +7,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from functools import cached_property
 from pathlib import Path
 
 from farmd.config.module.values import Balance, ModuleConfig
@@ -265,6 +267,17 @@ class ClusterConfig:
         return next((member for member in self.members if member.name == name), None)
 
 
+class _AddressTuple(tuple[Address, ...]):
+    """A tuple with the `in` of a set. Many loops over VIPs ask that, and addresses are slow to compare."""
+
+    @cached_property
+    def _members(self) -> frozenset[Address]:
+        return frozenset(self)
+
+    def __contains__(self, address: object) -> bool:
+        return address in self._members
+
+
 @dataclass(frozen=True, kw_only=True)
 class ApplicationsConfig:
     """What runs on a cluster: a list of modules, and the numbered tables that the filter needs for their traffic.
@@ -296,25 +309,29 @@ class ApplicationsConfig:
     balanced_plain_groups: frozenset[str] = frozenset()
     """The groups of farm.toml itself, if it says `balance = "load"`. By name: those in force may have other indexes."""
 
-    @property
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "vips", _AddressTuple(self.vips))
+        object.__setattr__(self, "floating_vips", _AddressTuple(self.floating_vips))
+
+    @cached_property
     def service_rules(self) -> tuple[Rule, ...]:
         """The rules that name a service's ports. Those of a floating VIP do not: perhaps nothing listens there."""
         return tuple(rule for rule in self.rules if rule.vip not in self.floating_vips)
 
-    @property
+    @cached_property
     def shared_vips(self) -> tuple[Address, ...]:
         """The VIPs that the cluster announces as a whole. A floating one is announced by its owner."""
-        return tuple(vip for vip in self.vips if vip not in self.floating_vips)
+        return _AddressTuple(vip for vip in self.vips if vip not in self.floating_vips)
 
     @property
     def single(self) -> frozenset[str]:
         """The modules whose clients are all on one node at a time."""
         return frozenset(module.name for module in self.modules if module.has_one_owner)
 
-    @property
+    @cached_property
     def host_vips(self) -> tuple[Address, ...]:
         """The VIPs that farmd puts on each host. Packets always come with a floating one as their destination."""
-        return tuple(vip for vip in self.vips if vip not in self.outside_vips or vip in self.floating_vips)
+        return _AddressTuple(vip for vip in self.vips if vip not in self.outside_vips or vip in self.floating_vips)
 
     def placing_rules(self) -> tuple[Rule, ...]:
         """The rules by which the filter places all TCP and UDP that it accepts.
@@ -322,9 +339,10 @@ class ApplicationsConfig:
         Without `drop_without_rule`, the ports that no rule names go by client-ip in group 0. Their index is `NO_RULE`.
         """
         found = list(self.rules)
+        by_vip = _by_vip(self.rules)
         for vip in () if self.drop_without_rule else self.vips:
             for protocol in Protocol:
-                for gap in _gaps(self.rules, vip, protocol, ALL_PORTS):
+                for gap in _gaps(by_vip[vip], protocol, ALL_PORTS):
                     found.append(Rule(NO_RULE, "", vip, protocol, gap[0], Affinity.CLIENT_IP, 0, gap[-1]))
         return tuple(found)
 
@@ -380,14 +398,21 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
 def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
     """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`. Ports without a rule count if they pass."""
-    served = after.placing_rules()
-    ended = ((old, gap) for old in before.placing_rules() for gap in _gaps(served, old.vip, old.protocol, old.ports))
+    served = _by_vip(after.placing_rules())
+    ended = ((old, gap) for old in before.placing_rules() for gap in _gaps(served[old.vip], old.protocol, old.ports))
     return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old, gap in ended]
 
 
-def _gaps(rules: Iterable[Rule], vip: Address, protocol: Protocol, within: range) -> Iterator[range]:
-    """Yield the runs of ports in `within` that no rule for this VIP and protocol has."""
-    taken = sorted((one.ports.start, one.ports.stop) for one in rules if (one.vip, one.protocol) == (vip, protocol))
+def _by_vip(rules: Iterable[Rule]) -> defaultdict[Address, list[Rule]]:
+    found = defaultdict(list)
+    for rule in rules:
+        found[rule.vip].append(rule)
+    return found
+
+
+def _gaps(rules: Iterable[Rule], protocol: Protocol, within: range) -> Iterator[range]:
+    """Yield the runs of ports in `within` that none of one VIP's `rules` has for this protocol."""
+    taken = sorted((one.ports.start, one.ports.stop) for one in rules if one.protocol == protocol)
     free = within.start
     for start, stop in (*taken, (within.stop, within.stop)):
         if gap := range(free, min(start, within.stop)):

@@ -171,9 +171,9 @@ def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
 def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
     from farmd.config.farm.schema import RuleTable
 
-    several = len(module.vips) > 1
+    places = {vip: f".{number}" for number, vip in enumerate(module.vips, 1) if len(module.vips) > 1}
     for rule in module.rules:
-        place = f".{module.vips.index(rule.vip) + 1}" if several else ""
+        place = places.get(rule.vip, "")
         yield RuleTable.model_construct(
             name=f"{module.name}.{rule.name}{place}",
             vip=rule.vip,

@@ -244,9 +244,9 @@ def _target(table: CheckTable) -> tuple[str, str]:
 def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     if file.rule and not file.vip:
         yield ValidationError(("rule", 0), "there is a rule but no VIP", "Add [[vip]] with its address.")
-    addresses = [vip.address for vip in file.vip]
-    for i, address in enumerate(addresses):
-        if address in addresses[:i]:
+    addresses: dict[object, int] = {}
+    for i, address in enumerate(vip.address for vip in file.vip):
+        if addresses.setdefault(address, i) != i:
             yield ValidationError(("vip", i, "address"), f"{address} is listed twice", "Remove one of the two.")
     for i, rule in enumerate(file.rule):
         if rule.vip is not None and rule.vip not in addresses:

@@ -116,8 +116,9 @@ def address_faults(config: FarmConfig) -> Iterator[FarmError]:
     there = addresses.places()
     for address in (one for one in config.me.addresses if one not in there):
         yield ADDRESS_MISSING.error(address=address, me=config.me.name)
+    reserved = founding.reserved_addresses()
     for vip in config.vips if config.filters else ():
-        if cause := founding.why_reserved(vip):
+        if cause := reserved.get(vip):
             yield VIP_INVALID.error(vip=vip, cause=cause)
     yield from unfiltered.unfiltered(config).values()
     for link in interfaces.every() if config.delivery is Delivery.FLOOD else ():

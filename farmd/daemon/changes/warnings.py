@@ -58,7 +58,8 @@ def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     if after.filters and after.drain_deadline_s < before.drain_deadline_s:
         yield DRAIN_DEADLINE_SHORTER(deadline_s=after.drain_deadline_s)
     added = [vip for vip in after.vips if vip not in before.vips and after.filters]
-    if far := [vip for vip in added if not founding.is_beside(vip)]:
+    networks = founding.own_networks()
+    if far := [vip for vip in added if not any(vip in network for network in networks)]:
         yield NEW_VIP_NEEDS_ROUTER(vips=far)
     stay = {member.id for member in after.members}
     if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:

@@ -140,6 +140,7 @@ class AnswerWatch:
 
     def _of_vips(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
         there = places()
+        taken = set(map(int, there))
         for vip in (vip for vip in config.host_vips if vip in there):
             if (inward := way(vip)) is not KernelWay.LOCAL:
                 text = f"the kernel has no local route for VIP {vip}, so its clients get no answer from this node"
@@ -148,8 +149,8 @@ class AnswerWatch:
                     step += ", and remove what drops packets for the VIP"
                 yield AnswerFault(text, step, is_sure=config.filters, unrouted=vip)
                 continue
-            beside = (type(vip)(int(vip) ^ bits) for bits in range(1, len(there) + 2))
-            nearby = (way(one, vip) for one in beside if one not in there)
+            beside = map(int(vip).__xor__, range(1, len(there) + 2))
+            nearby = (way(type(vip)(number), vip) for number in beside if number not in taken)
             near, far = next(nearby), way(FAR[vip.version], vip)
             if near is KernelWay.NEIGHBOUR:
                 self._had_neighbours.add(vip)

@@ -279,6 +279,7 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
     home, present = _home(work.config), places()
     if work.config.bgp:
         announcing.make_interfaces(route)
+    missing = {}
     for vip in vips:
         there = present.get(vip, ())
         is_ours = str(vip) in work.record.addresses or BGP_HOME in there
@@ -286,9 +287,11 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
         # While keepalived hands a floating VIP over, the VIP is on an interface as well.
         if there and not former and (vip not in work.config.floating_vips or not VIP_HOMES.isdisjoint(there)):
             continue
-        if str(vip) not in work.record.addresses:
-            work.record.addresses.append(str(vip))
-            work.save()
+        missing[vip] = former
+    if new := [text for text in map(str, missing) if text not in work.record.addresses]:
+        work.record.addresses.extend(new)
+        work.save()
+    for vip, former in missing.items():
         announcing.take_off(BGP_SIGNAL, vip)
         announcing.put(number_of(home), vip)
         for name in former:  # Only now, so that the VIP's connections go on.
