@@ -42,6 +42,8 @@ class AgentMetaData:
     timeouts_s: Mapping[str, float] = field(default_factory=dict)
     """By action; 0 for one without advice."""
     interval_s: float = 0.0
+    defaults: Mapping[str, str] = field(default_factory=dict, compare=False)
+    """By parameter."""
 
     def timeout_s(self, agent: OcfAgent, action: str) -> float:
         """What the module sets, else what the agent advises."""
@@ -73,11 +75,16 @@ def parse_meta_data(output: bytes) -> AgentMetaData:
         required=tuple(name for name, one in parameters.items() if _is_required(one)),
         timeouts_s={name: _seconds(one.get("timeout", "")) for name, one in first.items()},
         interval_s=_seconds(first["monitor"].get("interval", "")) if "monitor" in first else 0.0,
+        defaults={name: _default(one) for name, one in parameters.items()},
     )
 
 
+def _default(parameter: ElementTree.Element) -> str:
+    return next((content.get("default", "") for content in parameter.iterfind("content")), "")
+
+
 def _is_required(parameter: ElementTree.Element) -> bool:
-    has_default = any(content.get("default") for content in parameter.iterfind("content"))
+    has_default = bool(_default(parameter))
     return parameter.get("required") in ("1", "true") and not has_default and parameter.find("deprecated") is None
 
 

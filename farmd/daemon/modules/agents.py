@@ -23,19 +23,22 @@ from farmd.config.module.values import OcfAgent
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED, ROUTE_UNTRIED
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData
 from farmd.model.events import EventType
 from farmd.model.resources import ResourceState
 from farmd.model.unavailability import Unavailability
 from farmd.modules.machine import ModuleState
+from farmd.modules.ocf import clouds
 from farmd.modules.ocf.calls import AgentEnd
 from farmd.modules.supervisor import ModuleSupervisor
 
 _STANDBY_SLOWER = 6
 """A standby probes this many times as seldom as the owner monitors: all nodes share the provider's rate limit."""
 _FIRST_PAUSE_S = 1.0
+_PROOFS = "routed.json"
 _MOST_REPAIRS = 3
 """A route that needs a repair at so many monitors in a row does not count as right."""
 _PEER_EVERY_S, _PEER_S, _MOST_PEERS = 5.0, 1.0, 3
@@ -73,12 +76,19 @@ class OcfAgents(Controller):
         self._duty = _Duty.NONE
         self._is_elsewhere = False
         """Another node has the module's clients."""
+        self._has_successor = False
+        """Another node has them, or could take them."""
+        self._proofs = StateFile[dict[str, object]](config.state_dir / "modules" / self._module.name / _PROOFS, {})
+        self._proven = self._proofs.read()
+        """By agent, the settings with which it has routed the VIP to this node."""
         self._lease_ends_ns = 0
         self._work: asyncio.Task[None] | None = None
         self._seen: dict[str, CheckData] = {}
         """By agent, what its last call in this duty has shown."""
         self._routed: set[str] = set()
         """The agents that this farmd has run as the owner, and not stopped since."""
+        self._seen_elsewhere: set[str] = set()
+        """The agents whose route was not here. Only then does a start have to change something."""
         self._repairs: Counter[str] = Counter()
         self._names = {node.id: node.name for node in config.nodes if self._module.is_on(node.name)}
         self._unwell: list[str] = []
@@ -132,8 +142,15 @@ class OcfAgents(Controller):
         about = {"module": self._module.name, "cause": "; ".join(faults)}
         if duty is _Duty.OWNER:
             return StepResult([ROUTE_UNCONFIRMED(me=self._me.name, **about)] * bool(faults) + await self._of_peers())
-        others = await self._of_peers() if duty is _Duty.STANDBY else []
+        others = self._untried() + await self._of_peers() if duty is _Duty.STANDBY else []
         return StepResult([AGENT_UNFIT(standby=self._me.name, **about)] * bool(faults) + others)
+
+    def _untried(self) -> list[Finding]:
+        return [
+            ROUTE_UNTRIED(module=self._module.name, agent=agent.name, me=self._me.name)
+            for agent in self._module.routing_agents
+            if not clouds.probe_proves_rights(agent) and self._proven.get(agent.name) != _settings_of(agent)
+        ]
 
     async def _duty_now(self) -> _Duty:
         try:
@@ -151,6 +168,8 @@ class OcfAgents(Controller):
             owners = {node for node in view.members if view.weights[self._group][node]}
             said = {name: report.unavailability(node, self._group) for node, name in self._names.items()}
             self._unwell = [name for name in said if said[name] is Unavailability.NOT_WELL]
+            able = {node for node in view.members if said.get(self._names.get(node, "")) is Unavailability.NONE}
+            self._has_successor = bool((able | owners) - {self._me.id})
         self._is_elsewhere = bool(owners - {self._me.id})
         if owners == {self._me.id} and machine.runs:
             return _Duty.OWNER
@@ -222,10 +241,12 @@ class OcfAgents(Controller):
             self._note(agent, ResourceState.DOWN, f"something undoes each repair: {seen.text}")
 
     async def _probe(self, agent: OcfAgent) -> None:
-        """A standby's monitor must say "not running". That shows the agent, its tools and its credentials to work."""
+        """A standby's monitor must say "not running". That shows that the agent and its tools work."""
         if self._is_elsewhere:  # Otherwise the module may come back at once, and needs its route.
             await self._let_go(agent)
         end = await self._calls.ask(agent, "monitor", is_probe=True)
+        if end.is_stopped:
+            self._seen_elsewhere.add(agent.name)
         is_fit = end.is_good or end.is_stopped
         if end.is_good and not agent.routes_vip:  # A wrong route is the owner's to repair.
             stop = await self._supervisor.agents.stop_stray(agent, self._is_forbidden)
@@ -233,7 +254,7 @@ class OcfAgents(Controller):
                 self._emit_about("module.stray", f"had to stop agent {agent.name}: it runs on one server at a time")
             elif stop is not None:
                 end, is_fit = stop, False
-        text = f"agent {agent.name} could start here" if is_fit else end.text
+        text = f"agent {agent.name} has passed its probe" if is_fit else end.text
         self._note(agent, ResourceState.UP if is_fit else ResourceState.DOWN, text)
 
     def _is_forbidden(self) -> bool:
@@ -243,9 +264,24 @@ class OcfAgents(Controller):
     async def _let_go(self, agent: OcfAgent) -> None:
         """Once only: a stop that is repeated could take the route from the next owner."""
         if agent.name in self._routed:
+            await self._await_move(agent)
             self._routed.remove(agent.name)
-            if not (end := await self._calls.ask(agent, "stop")).is_good:
+            end = await self._calls.ask(agent, "stop")
+            if not (end.is_good or clouds.stop_fails_falsely(agent)):
                 self._emit_about("module.script_failed", end.text)
+
+    async def _await_move(self, agent: OcfAgent) -> None:
+        """Wait until the next owner has taken the route, at most as long as its start may take.
+
+        Otherwise: 1. A stop sees that the route is here. 2. The next owner takes it. 3. The stop removes it there.
+        """
+        pause_s = _FIRST_PAUSE_S
+        meta = self._calls.meta(agent)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(meta.timeout_s(agent, "start")):
+                while self._has_successor and (await self._calls.ask(agent, "monitor", is_probe=True)).is_good:
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, meta.monitor_every_s(agent))
 
     async def _of_peers(self) -> list[Finding]:
         """What the probes of other nodes have found: of a mirror's other node, or of some that are not well."""
@@ -265,6 +301,9 @@ class OcfAgents(Controller):
         return ""
 
     def _note_end(self, end: AgentEnd) -> None:
+        if end.action == "start" and end.is_good and end.agent.name in self._seen_elsewhere:
+            self._proven[end.agent.name] = _settings_of(end.agent)
+            self._proofs.try_write(self._proven)
         self._note(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
 
     def _note(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
@@ -272,3 +311,7 @@ class OcfAgents(Controller):
 
     def _emit_about(self, kind: str, text: str) -> None:
         self._emit(kind, f"{self._module.name} {text}", {"module": self._module.name})
+
+
+def _settings_of(agent: OcfAgent) -> list[object]:
+    return [agent.agent, dict(agent.parameters), dict(agent.secret_files)]

@@ -28,10 +28,17 @@ ROUTE_UNCONFIRMED = error(
 )
 AGENT_UNFIT = error(
     "ocf-standby-unfit",
-    "module {module} could not go on on {standby}: {cause}",
+    "module {module} could not fail over to {standby}: {cause}",
     "Fix that on {standby}; farmd tries again by itself",
     runbook="provider-ip",
     logged_as="module.agent_unfit",
     after_s=5.0,
 )
 PEER_AGENT_UNFIT = AGENT_UNFIT.variant(logged_as="", after_s=0.0)
+ROUTE_UNTRIED = warning(
+    "route-untried",
+    "no failover of module {module} has shown yet that agent {agent} may route the VIP to {me}",
+    "Test a failover to {me}: run `farmctl drain` on the module's owner, and afterwards `farmctl undrain`",
+    runbook="provider-ip",
+    after_s=5.0,
+)

@@ -20,7 +20,7 @@ from farmd.config.module.ocf import META_DATA_S, AgentMetaData, agent_environmen
 from farmd.config.module.values import ModuleCheck, ModuleConfig, OcfAgent
 from farmd.host import shell
 from farmd.host.cgroups import ControlGroup
-from farmd.modules.ocf import launch
+from farmd.modules.ocf import clouds, launch
 
 GRACE_S = 10.0
 """`launch` ends an agent that takes too long. farmd waits this much longer for `launch`."""
@@ -104,7 +104,7 @@ class OcfCalls:
             "CRM_meta_timeout": str(round(1000 * timeout_s)),
             "CRM_meta_interval": str(round(1000 * interval_s)),
             "CRM_meta_on_node": self._node,
-            **agent.parameters,
+            **clouds.parameters_for(agent, meta, action),
         }
         return self._line(agent, action, timeout_s, parameters)
 

@@ -19,8 +19,10 @@ import time
 CALL = "FARMD_OCF"
 TIMED_OUT = 198
 """The exit status after a timeout, as in Pacemaker."""
-_BAD_ARGUMENTS, _NOT_INSTALLED = 2, 5
+_ERROR, _BAD_ARGUMENTS, _NOT_INSTALLED, _NOT_RUNNING = 1, 2, 5, 7
 _REASON = b"ocf-exit-reason:"
+_TOOL_FAILED = b"farmd-tool-failed:"
+"""See `watched-tool`."""
 _PIECE = 1 << 16
 _POLL_S = 0.02
 
@@ -45,6 +47,7 @@ class _Output:
         lines = {line.strip() for secret in secrets for line in secret.encode().splitlines()}
         self._secrets = sorted(filter(None, lines), key=len, reverse=True)
         self._rest = self._reason = b""
+        self.tool_failure = b""
 
     def copy(self, data: bytes) -> None:
         *lines, self._rest = (self._rest + data).split(b"\n")
@@ -55,13 +58,15 @@ class _Output:
                 line = line.replace(secret, b"***")
             if _REASON in line:
                 self._reason = line.partition(_REASON)[2]
+            elif _TOOL_FAILED in line:
+                self.tool_failure = line.partition(_TOOL_FAILED)[2]
             else:
                 _say(line)
 
     def end(self) -> None:
         self.copy(b"\n" if self._rest else b"")
-        if self._reason:
-            _say(self._reason)
+        if reason := self.tool_failure or self._reason:
+            _say(reason)
 
 
 def _say(line: bytes) -> None:
@@ -84,6 +89,8 @@ def _follow(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -
     if select.select(pipes, [], [], 0)[0]:
         output.copy(os.read(pipes[0], _PIECE))
     output.end()
+    if status == _NOT_RUNNING and output.tool_failure:
+        return _ERROR
     return status if status >= 0 else 128 - status
 
 

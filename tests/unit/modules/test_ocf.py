@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.module.reader import parse_module
-from farmd.config.module.values import OtherModule
+from farmd.config.module.values import OcfAgent, OtherModule
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
@@ -151,3 +151,26 @@ async def test_only_the_agent_sees_a_secret(bench: Bench) -> None:
     assert bench.told("module.stopped")[0].endswith("it is ***")
     seen = [logs, str(bench.events), (bench.folder / "state.json").read_text(), str((bench.run / "argv").read_bytes())]
     assert not any("hun$ter" in one for one in seen)
+
+
+STAND_IN_FOR_A_CLOUD = """#!/bin/sh
+[ "$1" = meta-data ] && exec echo "<resource-agent><parameters><parameter name='monapi'/>
+    <parameter name='awscli'><content default='sh $0.tool'/></parameter></parameters></resource-agent>"
+$OCF_RESKEY_awscli "a b" "$OCF_RESKEY_monapi" | grep -qx here || exit 7
+"""
+
+
+@pytest.mark.parametrize(
+    ("tool", "status", "said"),
+    [
+        ('[ "$1,$2" = "a b,true" ] && echo here', 0, ""),
+        ("echo there; echo a warning >&2", 7, ""),
+        ("printf '\\nno\\ncredentials\\n' >&2; exit 253", 1, "no credentials"),
+    ],
+)
+async def test_a_probe_fails_if_the_agent_hides_the_failure_of_its_tool(bench, tool, status, said):
+    async with bench.farmd() as supervisor:
+        (bench.folder / "shop/bin/own").write_text(STAND_IN_FOR_A_CLOUD)
+        (bench.folder / "shop/bin/own.tool").write_text(tool)
+        end = await supervisor.agent_calls.ask(OcfAgent("bin/own", "ip", routes_vip=True), "monitor", is_probe=True)
+    assert (end.status, end.said) == (status, said)
