@@ -7,6 +7,7 @@ import asyncio
 import signal
 import sys
 from pathlib import Path
+from typing import Any
 
 from farmd.base.net.rpc import LineServer
 from farmd.base.net.rpc_format import Message
@@ -28,7 +29,8 @@ class CheckRunner:
     async def answer(self, name: str, data: Message) -> Message:
         """Return the answer to a `RunnerCall`."""
         self._was_called = True
-        match RunnerCall.decode(data, name):
+        call: RunnerCall[Any] | None = RunnerCall.decode(data, name)
+        match call:
             case RunProgram() as run:
                 return run.reply(await run_program(run))
             case MayReadModule(command, search_path) as question:
