@@ -134,7 +134,8 @@ def _copy_libraries(folder: Path) -> None:
     own = [file for file in _FARMD.rglob("*") if file.is_file()]
     files = {file.relative_to(_FARMD.parent): file for file in own}
     if not manual().is_relative_to(_FARMD):
-        files |= {"farmd/docs" / page.relative_to(manual()): page for page in manual().rglob("*.md")}
+        pages = (*manual().rglob("*.md"), *manual().rglob("*.svg"))
+        files |= {"farmd/docs" / page.relative_to(manual()): page for page in pages}
     for library in _needed("farmd", {}).values():
         files |= {Path(file): Path(file.locate()) for file in library.files or () if ".." not in file.parts}
     for name, source in files.items():
