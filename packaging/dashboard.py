@@ -6,6 +6,7 @@ In the queries, `{@}` stands for the chosen jobs and farms, and `[@]` for Grafan
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
@@ -24,7 +25,8 @@ _TRAFFIC = '{@,service=~"$service",node=~"$member"}'
 _NODE = '{@,node=~"$member"}'
 _MEMBER = '{@,member=~"$member"}'
 _RESPONSES = "farm_service_response_duration_seconds"
-_BELIEVED = "and on (job, instance) (farm_verdict_sources{@} == on (farm) group_left () max by (farm) (farm_verdict_sources{@}))"
+_SOURCES = "farm_verdict_sources{@}"
+_BELIEVED = f"and on (job, instance) ({_SOURCES} == on (farm) group_left () max by (farm) ({_SOURCES}))"
 """Keeps what the nodes say that know most. One that is cut off would call everything down."""
 _SERVICE_COLOURS = {"served": "green", "stopped": "blue", "at-risk": "orange", "down": "red"}
 _MEMBER_COLOURS = {
@@ -39,6 +41,12 @@ _BY_NODE = "{{service}} on {{node}}"
 
 def text() -> str:
     """Return the dashboard as JSON."""
+    # The SDK warns in favour of its second schema, which older Grafanas do not read.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        return JSONEncoder(sort_keys=True, indent=1).encode(_board().build()) + "\n"
+
+
+def _board() -> dashboard.Dashboard:
     board = (
         dashboard.Dashboard("Farm overview")
         .uid("farmd-overview")
@@ -70,7 +78,7 @@ def text() -> str:
         for panel in panels:
             row.with_panel(panel.id(next(ids)).datasource(_SOURCE))
         board.with_row(row)
-    return JSONEncoder(sort_keys=True, indent=1).encode(board.build()) + "\n"
+    return board
 
 
 def _open_panels() -> list[stat.Panel | table.Panel | timeseries.Panel | statetimeline.Panel]:

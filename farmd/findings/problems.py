@@ -50,10 +50,13 @@ def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Servi
 
 
 def ejection(of_peer: ProblemData, problems: Sequence[ProblemData]) -> ProblemData | None:
-    """Return the node's own word if it takes no clients because it fails them. Peers only see that it takes none."""
-    subject = (of_peer["values"].get("peer"), of_peer.get("module"))
-    found = (one for one in problems if NODE_FAILS_CLIENTS.matches(one) and one["values"]["is_out"])
-    return next((one for one in found if (one["values"]["server"], one["module"]) == subject), None)
+    """Return why a node takes no clients, if it fails them or is cut off. Heartbeats say only that it takes none."""
+    from farmd.findings.catalogue.probes import NETWORK_CUT_OFF  # A healthy cluster's status needs none of that file.
+
+    subject = ([of_peer["values"].get("peer")], of_peer.get("module"))
+    failing = (one for one in problems if NODE_FAILS_CLIENTS.matches(one) and one["values"]["is_out"])
+    found = (*failing, *filter(NETWORK_CUT_OFF.matches, problems))
+    return next((one for one in found if (subjects(one, ""), one.get("module")) == subject), None)
 
 
 def is_planned(problem: ProblemData, problems: Sequence[ProblemData], reporter: str = "") -> bool:

@@ -93,7 +93,7 @@ def _node_rows(
     ]
     members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
     shares = {one["name"]: part["share"] for one in members for part in one["groups"] if part["group"] == service.name}
-    is_whole = all(node in measured for node, share in shares.items() if share)
+    is_whole = service.nodes and all(node in measured for node, share in shares.items() if share)
     for member in members:
         node = member["name"]
         cause = next((one for one in causes if node in one.nodes), None)

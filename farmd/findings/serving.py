@@ -106,11 +106,19 @@ def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | Non
     mirrors = (one for one in own.get("mirrors", ()) if one["name"] == name)
     if not own["lease"]["valid"] or any(one["role"] == "primary" and not one["serving"] for one in mirrors):
         return False
+    if any(one.get("module") == name and _has_ended(one) for one in own["problems"]):
+        return False
     # After a restart of farmd, a module is ready but not `serving` until its first check has ended.
     for module in own.get("modules", ()):
         if module["name"] == name:
             return module["state"] in ("UP", "PRIM", "ALONE") and (module["serving"] or module["readiness"] == "Ready")
     return bool(share)
+
+
+def _has_ended(problem: ProblemData) -> bool:
+    from farmd.findings.catalogue.probes import FLOATING_SERVICE_ENDED  # Seldom needed.
+
+    return FLOATING_SERVICE_ENDED.matches(problem)
 
 
 def _is_last_resort(name: str, member: MemberData, module: ModuleData | None) -> bool:

@@ -6,6 +6,7 @@ so, and no commit may ever be lost.
 """
 
 import json
+import re
 import shutil
 from contextlib import contextmanager
 
@@ -182,6 +183,24 @@ def test_an_apply_serves_a_new_vip_on_all_nodes_and_leaves_the_database_running(
         others.wait_served_by(NODES)
         assert others.pages() == {"first"}
     assert runs_of_postgresql(commits) == 1
+
+
+def test_top_and_the_metrics_show_the_traffic_of_website_and_database(lab):
+    targets = json.loads(database.must(lab, "node2", "farmctl", "--json", "metrics", "on"))["data"]["targets"]
+    busy = {("db", database.primary(lab)), *(("nginx", node) for node in NODES)}
+
+    def in_top():
+        services = json.loads(database.must(lab, "node2", "farmctl", "--json", "top"))["data"]["services"]
+        return {(one["name"], row["node"]) for one in services for row in one["nodes"] if row["measured_share"]}
+
+    def in_metrics():
+        scraped = lab.exec("client1", ["curl", "-fsS", *(f"http://{one}/metrics" for one in targets.values())]).stdout
+        counted = re.findall(r'response_duration_seconds_count{.*node="(\w+)",service="(\w+)"} [1-9]', scraped)
+        return {(service, node) for node, service in counted}
+
+    Farm(lab).wait("both show requests on each node that serves", lambda: busy <= in_top() & in_metrics(), seconds=90)
+    wait_healthy(lab)
+    assert re.search(r"(?m)^nginx +served", must(lab, "node3", "farmctl top --once --clients"))
 
 
 def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_the_new_site(lab, visitors, commits):

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -46,15 +45,6 @@ def chromium_of(farm: Farm, folder: Path) -> Iterator[Browser]:
         browser = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
         yield browser
         browser.close()
-
-
-PICTURES = os.environ.get("FARMD_PICTURES")
-"""A folder: the pictures of the README are made by this run."""
-
-
-def picture(page: Page, name: str) -> None:
-    if PICTURES:
-        page.screenshot(path=Path(PICTURES) / f"{name}.png", animations="disabled")
 
 
 class Person:

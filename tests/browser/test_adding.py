@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from farmd.lab.farm import Farm
-from tests.browser.conftest import Person, picture
+from tests.browser.conftest import Person
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -43,7 +43,6 @@ def test_an_administrator_adds_a_module_on_all_servers_and_stops_it_on_one(farm:
     person.go("/")
     person.page.get_by_role("link", name="shop", exact=True).click(timeout=60_000)
     person.reads("All 3 nodes serve", seconds=90)
-    picture(person.page, "module")
     person.page.get_by_role("link", name="Stop on node2").click()
     person.page.get_by_role("button", name="Stop").click()
     person.reads("2 of 3 nodes serve", seconds=60)

@@ -13,7 +13,6 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from farmd.joining import certificates
-from tests.browser.conftest import picture
 from tests.unit.console.browsing import PASSWORD, Site
 from tests.unit.console.stage import RunningStage, Stage
 from tests.unit.fake_farmd import member
@@ -36,26 +35,26 @@ def sign_in(page: Page, port: int, name: str) -> None:
     page.get_by_role("button", name="Sign in").click()
 
 
-PAGES = {
-    "/modules/shopdb": "",
-    "/modules/nfs": "mirror",
-    "/modules/nfs/output/node3": "",
-    "/stories/1": "",
-    "/nodes/node1": "",
-    "/order/third-vote": "",
-    "/order/compare?modules=nfs": "",
-    "/order/remove-node?node=node3": "",
-    "/order/unplan?node=node2&id=1&what=Drain": "",
-    "/order/drain?node=node3": "",
-    "/add/module": "",
-    "/add/module?ready=mariadb&node=node3": "",
-    "/add/module?ready=mariadb&node=node3&vip=192.0.2.9&with=node4&directories=/srv": "",
-    "/users?name=monitor": "",
-    "/": "",
-    "/add/vip": "",
-    "/manual/no-quorum": "",
-}
-"""With the name of a picture for the README."""
+PAGES = (
+    "/modules/shopdb",
+    "/modules/nfs",
+    "/modules/website",
+    "/modules/nfs/output/node3",
+    "/stories/1",
+    "/nodes/node1",
+    "/order/third-vote",
+    "/order/compare?modules=nfs",
+    "/order/remove-node?node=node3",
+    "/order/unplan?node=node2&id=1&what=Drain",
+    "/order/drain?node=node3",
+    "/add/module",
+    "/add/module?ready=mariadb&node=node3",
+    "/add/module?ready=mariadb&node=node3&vip=192.0.2.9&with=node4&directories=/srv",
+    "/users?name=monitor",
+    "/",
+    "/add/vip",
+    "/manual/no-quorum",
+)
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390), ("forced", 1280)])
@@ -70,12 +69,8 @@ def test_pages_of_a_module_on_two_servers_are_for_everybody(
         context = chromium.new_context(viewport={"width": width, "height": 1080}, **colours)  # type: ignore[arg-type]
         page = context.new_page()
         sign_in(page, port, "admin")
-        if scheme == "light":
-            picture(page, "failure")
-        for path, name in PAGES.items():
+        for path in PAGES:
             page.goto(f"http://localhost:{port}{path}")
-            if name and scheme == "light":
-                picture(page, name)
             found[path] = [one["id"] for one in Axe().run(page).response["violations"]]
             if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
                 found[path].append("scrolls sideways")
@@ -240,7 +235,6 @@ def test_an_open_page_goes_on_at_another_server(
         context = chromium.new_context(ignore_https_errors=True)
         page = context.new_page()
         sign_in(page, first, "monitor")
-        picture(page, "overview")
         page.clock.install()
         page.goto(f"http://localhost:{first}/nodes/node3")
         expect(page.locator(".old a").first).to_have_attribute("href", re.compile("ticket="))

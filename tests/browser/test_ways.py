@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import Browser
 
 from farmd.lab.farm import Farm
-from tests.browser.conftest import Person, picture
+from tests.browser.conftest import Person
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -26,7 +26,6 @@ def test_a_server_dies_and_the_open_page_says_so(farm: Farm, browser: Browser) -
     person.go("/events")
     person.page.get_by_role("link", name="Why?").last.click(timeout=60_000)
     person.reads("What happened")
-    picture(person.page, "story")
     person.close()
 
 
@@ -38,7 +37,6 @@ def test_an_administrator_drains_a_server_and_takes_it_back(farm: Farm, browser:
     person.page.get_by_role("button", name="Drain").click()
     person.reads("node3 has no clients")
     farm.wait_serving(["node1", "node2"])
-    picture(person.page, "drained")
     person.page.get_by_role("link", name="Undrain").first.click()
     person.page.get_by_role("button", name="Undrain").click()
     person.reads("node3 serves")

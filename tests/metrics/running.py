@@ -80,6 +80,9 @@ class Prometheus:
         """Whether it answers queries."""
         try:
             return bool(self._read("/-/ready"))
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
         except OSError:
             return False
 

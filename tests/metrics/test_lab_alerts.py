@@ -22,31 +22,36 @@ ALL = "node1, node2 and node3"
 
 
 @pytest.fixture(scope="module")
-def web():
+def monitoring(tmp_path_factory):
+    """The pool keeps each client on its node, as the default affinity does. Under TLS it does not."""
     with farms() as make:
-        yield LabModule(make(clients=1, console=True, pool=True))
+        lab = make(clients=1, console=True, pool=True).lab
+        file = lab.plan.home(lab.plan.host("node1")) / "farm.toml"
+        file.write_text(file.read_text().replace('"client-ip-port"\ngroup = "pool"', '"client-ip"\ngroup = "pool"'))
+        must(lab, "node1", "farmctl", "apply")
+        with monitored(lab, tmp_path_factory.mktemp("prometheus")) as watched:
+            yield watched
 
 
 @pytest.fixture(scope="module")
-def site(web):
-    """The pool keeps each client on its node, as the default affinity does. Under TLS it does not."""
-    site = PoolSite(web.farm)
+def site(monitoring):
+    """The modules come last: they name each node's own folder, and an `apply` would spread node1's."""
+    site = PoolSite(monitoring.farm)
     site.add_tls_module()
-    plan = web.farm.lab.plan
-    file = plan.home(plan.host("node1")) / "farm.toml"
-    file.write_text(file.read_text().replace('"client-ip-port"\ngroup = "pool"', '"client-ip"\ngroup = "pool"'))
-    must(web.farm.lab, "node1", "farmctl", "apply")
     return site
 
 
 @pytest.fixture(scope="module")
-def monitoring(site, tmp_path_factory):
-    with monitored(site.farm.lab, tmp_path_factory.mktemp("prometheus")) as watched:
-        yield watched
+def web(site):
+    web = LabModule(site.farm, add=False)
+    for node in NODES:
+        web.add_to(node)
+    site.farm.wait_full_shares("web")
+    return web
 
 
 @pytest.fixture
-def watched(monitoring):
+def watched(monitoring, web):
     """Afterwards each query of the dashboard must have worked throughout."""
     monitoring.wait_calm()
     yield monitoring

@@ -48,6 +48,7 @@ def previous_cluster(recorded, monkeypatch):
         ("module list", "db"),
         ("module show db", "db"),
         ("mirror status db --check", "in sync"),
+        ("top --clients", "primary"),
         ("story", "db"),
         ("events", "view"),
         ("counters", "accept"),

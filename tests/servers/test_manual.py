@@ -88,7 +88,7 @@ class TestWebsite:
             return lab.exec("client1", ["curl", "-fsS", in_lab(f"http://192.0.2.13:9090{path}")]).stdout
 
         Farm(lab).wait("both are scraped", lambda: ask("/api/v1/query?query=farm_up").count('"1"]') == 2, seconds=90)
-        runbooks = set(re.findall(r"externalURL }}(/user/[^\"]+)", ask("/api/v1/rules")))
+        runbooks = set(re.findall(r"externalURL }}(/user/[\w/-]+\.html)", ask("/api/v1/rules")))
         assert len(runbooks) > 5
         assert [path for path in runbooks if "<h1" not in ask(path)] == []
 

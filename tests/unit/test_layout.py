@@ -76,7 +76,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.network": _RUNTIME | {"trace"},
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
-    "daemon.modules": _BELOW_MODULES,
+    "daemon.modules": _BELOW_MODULES | {"checks"},
     "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
     "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.

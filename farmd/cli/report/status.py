@@ -280,8 +280,10 @@ def _members(status: FarmStatus, now: str, style: Style, health: HealthVerdict) 
     single = len(status["groups"]) == 1
     witness = any(member["role"] != Role.NODE for member in status["members"])
     files = {name: number for one in status.get("sync", ()) for name, number in one["nodes"].items()}
-    for name, own in health.statuses.items():  # What a node has heard of the others may be old.
-        files |= {name: one["version"] for one in own.get("sync", ()) if one["paths"]}
+    # What a node has heard of the others may be old, so their own word counts.
+    files |= {
+        name: one["version"] for name, own in health.statuses.items() for one in own.get("sync", ()) if one["paths"]
+    }
     numbers = [*(_SHARE_HEADS if single else ()), "CONNECTIONS", *(["FILES"] if files else [])]
     head = ["NODE", *(["ROLE"] if witness else []), "STATE", "SINCE", *numbers, "HEARD"]
     rows = [

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from threading import Event, Thread
 
 from rich.console import Console
+from rich.control import Control
 
 from farmd.base.errors import FarmError
 from farmd.cli.top.polling import TopPoller, TopReading
@@ -49,6 +50,7 @@ class LiveTop:
                     self._is_outdated = False
                     size = self._console.size
                     lines = screen(self._reading, self._choices, size.width, size.height, self._why_old())
+                    self._console.control(Control.home())
                     terminal.update(as_text(lines, is_ascii=self._console.options.ascii_only))
                 if select.select([keyboard], [], [], _LOOK_S)[0]:
                     keys = _KEY.findall(os.read(keyboard, 256).decode(errors="ignore") or "q")

@@ -26,7 +26,7 @@ _MARKS = {
     Impact.PLANNED: ("·", "cyan"),
 }
 _KEYS = {"q": "quit", "c": "clients", "g": "graph", "n": "nodes", "p": "problems", "↑↓": "scroll"}
-_ASCII = str.maketrans(f"{BARS}├└─·…→↑↓", "_.-=+*#|`-.~>kj")
+_ASCII = str.maketrans(f"{BARS}├└─·…→↑↓", "_.-=*#|`-.~>kj")
 _MOST_CLIENTS = 20
 
 
@@ -66,7 +66,8 @@ def screen(reading: TopReading, choices: TopChoices, width: int, height: int, fa
     else:
         services = _ordered(reading)
         table = TopTable(services, reading.history, width, choices.graph)
-        top += [*(_brief_problems(reading, width, max(3, height // 4)) or [Text()]), _bar(table.head(), width)]
+        most = max(3, height // 4)
+        top += [*[*_brief_problems(reading, width, most), Text()][:most], _bar(table.head(), width)]
         below = _clients(reading, width) if choices.shows_clients else _events(reading, width)
         room = max(1, height - len(top) - 1 - min(len(below), height // (3 if choices.shows_clients else 8)))
         nodes = _unfolded(services, choices, room)
@@ -95,7 +96,7 @@ def _headline(reading: TopReading, width: int, *, is_old: bool = False) -> Text:
     word, colour = ("NO ANSWER", "red") if is_old else badge
     states = [f"{len(names)} {state}" for state in ServiceState if (names := seen.health.named(state))]
     facts = "" if is_old else f"  {len(seen.living)}/{len(seen.nodes)} nodes  {', '.join(states)}"
-    left = Text.assemble((f" {word} ", f"bold reverse {colour}"), " ", (_plain(seen.farm), "bold"), facts)
+    left = Text.assemble((f" {word} ", f"black on {colour}"), " ", (_plain(seen.farm), "bold"), facts)
     return _spread(left, Text(f"{seen.asked} {local_clock(seen.at)}", "dim"), width)
 
 
@@ -197,7 +198,7 @@ def _wrapped(text: str, mark: str, style: str, width: int, most: int | None = No
 
 
 def _bar(head: Text, width: int) -> Text:
-    return Text(head.plain.ljust(width), "reverse")
+    return Text(head.plain.ljust(width), "black on cyan")
 
 
 def _spread(left: Text, right: Text, width: int) -> Text:
@@ -207,4 +208,4 @@ def _spread(left: Text, right: Text, width: int) -> Text:
 
 def _plain(text: str) -> str:
     """Return other people's text as one harmless line."""
-    return " ".join(printable(text).split())
+    return " ".join(printable(text).split()).replace(" %", "%")

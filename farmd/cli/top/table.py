@@ -21,8 +21,9 @@ _STATE_STYLES = {
     **dict.fromkeys(("idle", "stopped"), "dim"),
     "standby": "cyan",
 }
-BARS = "▁▂▃▄▅▆▇"
-"""Without the full block, so that the graphs of two rows do not touch."""
+_GRAPH_STYLES = {"slow": "yellow", "faulty": "red", "failed": "red"}
+BARS = "▁▂▃▄▅▆"
+"""Without the highest blocks, so that the graphs of two rows stay apart."""
 _STATE_WIDTH = 9
 _SHARES_WIDTH = 11
 _LEAST_GRAPH = 12
@@ -108,7 +109,7 @@ class TopTable:
             line = self._start(Text.assemble(("└ " if row is nodes[-1] else "├ ", "dim"), row.node), row.state)
             line += _cell(percent_text(row.assigned_share), 6) + _cell(percent_text(row.measured_share), 5)
             line += self._figures(row.traffic, is_slow=row.state is NodeStanding.SLOW)
-            lines.append(line + self._graph_cells(series.get(row.node, ()), list(series.values())))
+            lines.append(line + self._graph_cells(series.get(row.node, ()), list(series.values()), row.state))
         return lines
 
     def _start(self, name: Text, state: str) -> Text:
@@ -125,10 +126,12 @@ class TopTable:
         )
         return Text.assemble(*cells)
 
-    def _graph_cells(self, series: TrafficSeries, scale: Sequence[TrafficSeries]) -> Text:
+    def _graph_cells(self, series: TrafficSeries, scale: Sequence[TrafficSeries], state: str = "") -> Text:
+        """`state` is that of a node. Its graphs are fainter than its service's, unless it is in trouble."""
         line = Text()
         for graph in self._graphs:
             top = max((graph.value(point) for one in scale for point in one[-self._points :] if point), default=0)
+            style = _GRAPH_STYLES.get(state, f"dim {graph.style}") if state else graph.style
             shown = series[-self._points :]
             line.append(" " * (2 + self._points - len(shown)))
             for point in shown:
@@ -136,7 +139,7 @@ class TopTable:
                     line.append(" " if point is None else "·", "dim")
                 else:
                     has_errors = point.errors > _NOTABLE_ERRORS * point.requests
-                    line.append(BARS[round((len(BARS) - 1) * value / top)], "red" if has_errors else graph.style)
+                    line.append(BARS[round((len(BARS) - 1) * value / top)], "red" if has_errors else style)
         return line
 
 

@@ -12,6 +12,7 @@ from farmd.console.seen import LOST, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.replicas import ReplicaPair, pairs
+from farmd.findings.causes import Impact
 from farmd.findings.service_table import NodeStanding
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
@@ -208,8 +209,15 @@ def after_a_loss(seen: Seen) -> Statement | None:
     return Statement("next", "", says, detail, act, "node-lost" if seen.has_lease(seen.asked) else "")
 
 
+def _loss_comes_first(seen: Seen) -> bool:
+    """Whether a server is lost, and no service is down for another reason."""
+    outages = [one.problem for one in seen.causes if one.impact is Impact.DOWN]
+    has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent(seen))
+    return bool(seen.lost) and not has_other
+
+
 def _what_next(seen: Seen) -> Statement:
-    if (loss := after_a_loss(seen)) is not None:
+    if _loss_comes_first(seen) and (loss := after_a_loss(seen)) is not None:
         return loss
     if new := next((one for one in pairs(seen) if one.is_new), None):
         service = next(one for one in services(seen) if one.name == new.name)
@@ -267,7 +275,7 @@ def other_problems(seen: Seen) -> list[Statement]:
     problems = [one for one in urgent(seen) if one[1].get("module") not in new]
     tones = {"error": "bad", "warning": "warn"}
     found = [replace(to_repair(seen, *one), mark="down", tone=tones[one[1]["severity"]]) for one in problems]
-    return found if seen.lost or new else found[1:]
+    return found if _loss_comes_first(seen) or new else found[1:]
 
 
 def board(seen: Seen) -> dict[str, object]:

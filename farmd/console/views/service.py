@@ -13,6 +13,7 @@ from farmd.console.views.board import Service, ServiceKind, Slab, Statement, sla
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
+from farmd.findings.service_table import NodeStanding
 from farmd.findings.serving import is_about_rule
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
@@ -50,6 +51,8 @@ def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statemen
         detail = say("module.serving_detail") if seen.rules(health.name) else ""
     if health.state is ServiceState.AT_RISK:
         return Statement("served", "warn", says, say("module.serving_at_risk", why=health.why))
+    if slow := [row.node for row in seen.rows[health.name].nodes if row.state is NodeStanding.SLOW]:
+        return Statement("served", "warn", says, say("module.serving_slowly", nodes=some(slow)))
     return Statement("served", "good", says, detail)
 
 

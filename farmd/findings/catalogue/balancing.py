@@ -12,7 +12,7 @@ _VARYING = ("cause", "percent", "is_out", "is_lowered", "is_needed")
 NODE_SLOW = warning(
     "node-slow",
     "{server} is slower than the other nodes of {group}: {cause}" + _OUTCOME,
-    "Look at the load of {server}, and at its application's log. It gets its share back by itself. "
+    "Look at its load, and at its application's log. It gets its share back by itself. "
     "If it is a smaller server, give it a lower weight",
     runbook="some-clients-fail",
     varying=_VARYING,
@@ -37,8 +37,8 @@ NODE_FAILS_CLIENTS = error(
 NODE_SLOW_WITH_SHARE = NODE_SLOW.variant(
     text="{server} is slower than the other nodes of {group}: {cause}",
     remedy="Look at the load of {server}, and at its application's log. `farmctl drain {server}` moves its clients"
-    "{has_sessions:?. farmd does not, because their affinity keeps each client on its node}"
-    '{is_fixed:?. farmd does not, because {group} lacks balance = "load"}',
+    "{has_sessions:?. farmd does not move them by itself, because their affinity keeps sessions on one node}"
+    '{is_fixed:?. farmd does not move them by itself, because {group} lacks balance = "load"}',
 )
 CLIENTS_GET_ERRORS = error(
     "clients-get-errors",

@@ -198,11 +198,11 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
       - alert: FarmHeartbeatLoss
-        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"node-unheard|heartbeat-port-closed"})
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"packets-lost|node-unheard|heartbeat-port-closed"})
         for: 5m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: Heartbeats of a member get lost.
+          summary: Heartbeats or other packets of a member get lost.
           description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}). If more are lost, the farm takes that member for dead. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
@@ -289,4 +289,4 @@ groups:
           summary: A member of a farm has been drained for hours.
           description: '{{ $labels.member }} of farm {{ $labels.farm }} takes no new clients. `farmctl undrain {{ $labels.member }}` ends that.'
           code: '{{ $labels.code }}'
-          runbook_url: '{{ $externalURL }}/user/farmd/runbooks/reboot.html'
+          runbook_url: '{{ $externalURL }}/user/farmd/how-to/reboot.html'

@@ -195,5 +195,7 @@ def words(html: str) -> str:
 
 def answers(page: str) -> list[str]:
     """The three headings."""
-    found = re.findall(r'<div class="answer">.*?<h2>(.*?)</h2>', page.partition('data-live="answers"')[2], re.DOTALL)
+    found = re.findall(
+        r'<div class="answer">.*?<h2[^>]*>(.*?)</h2>', page.partition('data-live="answers"')[2], re.DOTALL
+    )
     return [unescape(one) for one in found]

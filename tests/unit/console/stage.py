@@ -42,6 +42,7 @@ from farmd.model.answers import (
 )
 from farmd.model.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
+from farmd.model.traffic import DEADLINES_MS, RuleTraffic
 from farmd.modules.catalogue import entries
 from tests.unit.console.browsing import Site
 from tests.unit.fake_farmd import farm_status
@@ -182,6 +183,17 @@ def close_website(cluster: Cluster, *nodes: str) -> None:
     closed = [PROBE_UNANSWERED(server=node, vip=_VIPS["website"], protocol="tcp", port=443) for node in nodes]
     for status in cluster.said.values():
         status["problems"] += [one.as_problem() for one in closed]
+
+
+def visit_website(cluster: Cluster, *, slow=(), failing=(), clients: int = 20) -> None:
+    """Each server has had 100 requests in ten seconds, of 20 ms; of 300 ms if it is `slow`."""
+    for node, status in cluster.said.items():
+        took_ms = 300 if node in slow else 20
+        answers = tuple(100 * (step == took_ms.bit_length()) for step in range(15))
+        counted = RuleTraffic(50, 10**4, 10**6, 0, 100 * (node in failing), 0, answers, 100_000 * took_ms)
+        votes = {f"late_{late_ms}_ms": [clients * (took_ms > late_ms), clients] for late_ms in DEADLINES_MS}
+        votes["error"] = [clients * (node in failing), clients]
+        status["traffic"] = [counted.as_data("website", 10) | {"clients": votes}]
 
 
 def calm(_: Cluster) -> None:

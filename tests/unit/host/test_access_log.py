@@ -145,3 +145,16 @@ def test_another_format_is_reported_without_its_content(log, text):
         assert votes(log, text) == (0, 0)
     assert log.finding == ACCESS_LOG_NOT_UNDERSTOOD(path=str(log.path))
     assert (votes(log, "\n" + line()), log.finding) == ((1, 0), None)
+
+
+def test_errors_are_counted_exactly_in_a_quiet_log_and_estimated_in_a_busy_one(log):
+    votes(log, lines(500, 3) + lines(200, 5))
+    assert log.errors == 3
+    votes(log, (line(500) + line() * 3) * 1000)
+    assert log.errors == pytest.approx(1003)
+
+
+def test_the_nodes_own_checks_are_no_clients(tmp_path):
+    with closing(AccessLog(tmp_path / "access.log", {ip_address("192.0.2.7").packed})) as log:
+        votes(log, line())
+        assert (votes(log, line(503) + line(200, "192.0.2.8")), log.errors) == ((1, 0), 0)

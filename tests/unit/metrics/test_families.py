@@ -26,6 +26,7 @@ from farmd.model.answers import (
 )
 from farmd.model.events import MirrorEventType
 from farmd.model.nodes import MemberState, Role
+from farmd.model.traffic import RuleTraffic
 from tests.unit.fake_farmd import farm_status, member
 
 NODE = ExporterFacts("web", "node1", Role.NODE, "1.2.3", "3.11.2")
@@ -80,7 +81,8 @@ def counters() -> Counters:
         counters=[
             CounterData(rule=None, reason="drop-lease-over", verdict="drop", packets=3),
             CounterData(rule="web", reason="accept-own", verdict="pass", packets=2**53),
-        ]
+        ],
+        services=[RuleTraffic(answers=(1, 2, *[0] * 12, 4), waited_us=40_000_000).as_data("web", 60)],
     )
 
 
@@ -306,3 +308,11 @@ def test_the_death_of_a_mirrors_agent_is_counted() -> None:
     counted = Totals().fold([event(1, "mirror.process.lost"), event(2, "mirror.process.started")])
 
     assert value(Scrape(status(), counters(), counted, ()), "farm_mirror_agents_lost_total") == 1
+
+
+def test_response_times_are_a_cumulative_histogram_in_seconds() -> None:
+    name = "farm_service_response_duration_seconds"
+    buckets = [
+        value(everything(), f"{name}_bucket", service="web", le=le) for le in ("0.001", "0.002", "8.192", "+Inf")
+    ]
+    assert (buckets, value(everything(), f"{name}_sum", service="web")) == ([1, 3, 3, 7], 40)

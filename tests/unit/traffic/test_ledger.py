@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""From readings of the meter to rates, totals and histories."""
+
+import json
+
+import pytest
+
+from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
+from farmd.traffic.history import POINTS, ClusterHistory, TrafficPoint, TrafficRecorder, sum_of_series
+from farmd.traffic.ledger import TrafficLedger
+from farmd.traffic.rates import count_text, percent_text, rates_of, time_text
+
+PAGES = RuleTraffic(5, 100, 900, answers=(*[0] * 5, 10, *[0] * 9), waited_us=200_000)
+"""Ten answers of 20 ms."""
+
+
+class Node:
+    def __init__(self):
+        self.recorder = TrafficRecorder(5)
+        self.ledger = TrafficLedger({1: "web", 2: "web", 3: "dns"}, [self.recorder])
+        self.counters = dict.fromkeys((1, 2, 3), RuleTraffic(9999, 9999, errors=9999))  # Of an earlier farmd.
+        self.now_s = 999
+        self.run(1, {})
+
+    def run(self, seconds, each_second, **logged):
+        for _ in range(seconds):
+            self.now_s += 1
+            self.counters = {rule: one + each_second.get(rule, NO_TRAFFIC) for rule, one in self.counters.items()}
+            self.ledger.add(self.now_s, self.counters, logged)
+        return self
+
+
+def test_a_service_is_the_sum_of_its_rules_and_an_idle_one_leaves_the_status():
+    node = Node().run(30, {1: PAGES, 2: PAGES})
+    rates = rates_of(node.ledger.recent())
+    assert (rates.connections_per_second, rates.requests_per_second, rates.bytes_per_second) == (10, 20, 2000)
+    assert (rates.response_mean_seconds, rates.response_p95_seconds) == pytest.approx((0.02, 0.0312))
+    assert rates_of(node.run(10, {}).ledger.recent()) == rates_of([])
+    assert node.run(60, {}).ledger.recent() == []
+    assert [one["connections"] for one in node.ledger.totals()] == [300, 0]
+
+
+def test_the_share_of_udp_goes_by_bytes():
+    one, other = (Node().run(3, {3: RuleTraffic(bytes_in=size)}).ledger.recent() for size in (100, 300))
+    assert rates_of(one).share_of(rates_of(one + other)) == 0.25
+
+
+@pytest.mark.parametrize(("later_s", "errors"), [(0, 10), (3, 10), (60, 14)])
+def test_an_error_that_kernel_and_log_both_show_counts_once(later_s, errors):
+    node = Node().run(1, {1: RuleTraffic(errors=4)}).run(later_s, {}).run(2, {}, web=5)
+    assert node.ledger.totals()[0]["errors"] == errors
+
+
+def test_a_history_survives_a_restart_with_a_gap_and_is_bounded():
+    node = Node().run(2000, {1: PAGES})
+    again = TrafficRecorder(5, json.loads(json.dumps(node.recorder.packed())))
+    again.add(node.now_s + 11, 1, {"web": TrafficPoint(3)})
+    points = again.as_data(node.now_s + 15, 15)["services"]["web"]
+    assert (points, len(again.packed())) == ([[10, 1000, 0, 0.2], None, [3, 0, 0, 0]], POINTS)
+
+
+def test_the_history_of_a_dead_node_moves_into_the_past():
+    history = ClusterHistory()
+    history.note("dead", {"step_seconds": 5, "services": {"web": [[1], [1]]}}, 0)
+    history.note("other", {"step_seconds": 5, "services": {"web": [[1], [1], [2], [2]]}}, 11)
+    assert [point.requests for point in sum_of_series(history.of("web").values())] == [2, 2, 2, 2]
+
+
+def test_figures_are_short_and_round_nothing_away():
+    assert list(map(count_text, (0, 0.1, 9.96, 999.4, 999.6, 1.2e10))) == ["0", "0.1", "10", "999", "1.0k", "12G"]
+    assert list(map(time_text, (None, 1e-5, 0.021, 0.9996, 75))) == ["", "0.1ms", "21ms", "1.0s", "75s"]
+    assert list(map(percent_text, (None, 0, 0.001, 1))) == ["", "0%", "<1%", "100%"]
