@@ -74,10 +74,14 @@ def frr_text(peering: Peering) -> str:
     # The origin is as BIRD's: a router spreads packets only over routes that are equally good.
     lines = ["route-map farmd permit 10", f" match interface {BGP_SIGNAL}", " set origin igp", "exit"]
     lines += ["route-map farmd-in deny 10", "exit"]
+    # Not `neighbor ... bfd`: FRR 10 restarts that session when BGP comes up, which the router takes for a failure. Only
+    # the router must react fast, since a node imports no routes. The node goes by the hold time.
+    lines += ["bfd", *(line for router in peering.routers for line in (f" peer {router}", " exit")), "exit"]
     lines += [f"router bgp {peering.local_as}", f" bgp router-id {peering.router_id}", " no bgp default ipv4-unicast"]
     for router in peering.routers:
         lines += [
-            f" neighbor {router} {what}" for what in (f"remote-as {peering.router_as}", "bfd", "timers connect 5")
+            f" neighbor {router} {what}"
+            for what in (f"remote-as {peering.router_as}", "timers 3 30", "timers connect 5")
         ]
     for version in sorted({router.version for router in peering.routers}):
         lines += [f" address-family ipv{version} unicast", "  redistribute connected route-map farmd"]
