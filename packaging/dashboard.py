@@ -6,7 +6,6 @@ In the queries, `{@}` stands for the chosen jobs and farms, and `[@]` for Grafan
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
@@ -41,12 +40,6 @@ _BY_NODE = "{{service}} on {{node}}"
 
 def text() -> str:
     """Return the dashboard as JSON."""
-    # The SDK warns in favour of its second schema, which older Grafanas do not read.
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        return JSONEncoder(sort_keys=True, indent=1).encode(_board().build()) + "\n"
-
-
-def _board() -> dashboard.Dashboard:
     board = (
         dashboard.Dashboard("Farm overview")
         .uid("farmd-overview")
@@ -78,7 +71,7 @@ def _board() -> dashboard.Dashboard:
         for panel in panels:
             row.with_panel(panel.id(next(ids)).datasource(_SOURCE))
         board.with_row(row)
-    return board
+    return JSONEncoder(sort_keys=True, indent=1).encode(board.build()) + "\n"
 
 
 def _open_panels() -> list[stat.Panel | table.Panel | timeseries.Panel | statetimeline.Panel]:

@@ -36,9 +36,9 @@ STANDBY_BEHIND = ("not-in-sync", "mirror-one-copy", "mirror-peer-lost", "mirror-
 RISKS = ("node-unseen", "module-not-serving", "standby-test-failed", "no-spare-vote", *STANDBY_BEHIND)
 """Warnings with which the next failure may not be survived."""
 CONSEQUENCES = (
-    *("node-unreachable", "node-joining", "no-lease", "module-not-serving", "no-listener", "clients-get-errors"),
-    *("node-fails-clients", "no-primary", "not-in-sync", "standby-stopped", "peer-cannot-serve", "module-unserved"),
-    *("no-spare-vote", "node-recovering"),
+    *("node-unreachable", "node-joining", "no-lease", "no-primary", "not-in-sync", "module-waits"),
+    *("module-not-serving", "no-listener", "clients-get-errors", "node-fails-clients", "standby-stopped"),
+    *("peer-cannot-serve", "module-unserved", "no-spare-vote", "node-recovering"),
 )
 """These often follow from another problem. The later one stands, the less it says about the cause."""
 OF_THE_DATA = ("split-brain", "replicas-differ", "data-not-mirrored", "writes-not-mirrored", "unguarded-directory")

@@ -76,9 +76,11 @@ def subjects(problem: ProblemData, reporter: str) -> list[str]:
     """Return the nodes on which something is wrong. A problem that names none is about the node that reports it."""
     values = problem.get("values", {})
     named = problem.get("node") or values.get("server") or values.get("peer") or values.get("away")
-    if named is None or NO_LEASE.matches(problem):
+    if "standby" in problem.get("code", ""):
+        named = values.get("standby", named)
+    if not named or NO_LEASE.matches(problem):
         return [reporter]
-    return named if isinstance(named, list) else [named]
+    return named if isinstance(named, list) else [str(named)]
 
 
 def _assumed_turns(statuses: Mapping[str, FarmStatus]) -> Iterator[tuple[str, ProblemData]]:

@@ -2,11 +2,13 @@
 """Each fault gives one alert in a real Prometheus, with the shipped rules and delays. Planned work gives none."""
 
 import json
+import signal
 from ipaddress import ip_address
 
 import pytest
 
 from farmd.lab.crowd import TLS_KEEP_ALIVE, Crowd, VisitPattern
+from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import CROWD_ADDRESSES, POOL_PORT
 from farmd.lab.pool import PoolFault
 from farmd.lab.pool_site import PoolSite
@@ -131,7 +133,9 @@ def test_a_dead_application_warns(watched):
     try:
         watched.leads_to("FarmApplicationGone", "no-listener", "node3", "node3.* nothing listens on")
     finally:
+        watched.farmctl("module", "stop", "web", "--node", "node3")  # The lab would take that nginx for its own.
         watched.lab.start("node3")
+        watched.farmctl("module", "start", "web", "--node", "node3")
 
 
 @fault
@@ -165,7 +169,7 @@ def test_planned_work_fires_nothing(watched, site):
         watched.stays_quiet("module-stopped")
         watched.farmctl("module", "start", "web", "--node", "node2")
         watched.farmctl("drain", "node3")
-        watched.lab.kill_application("node3")
+        watched.lab.send_signal("node3", [ProcessRole.POOL], signal.SIGKILL)
         watched.evaluated('farm_problem{code="no-listener", node="node3"}')
         watched.stays_quiet("node-drained")
         watched.lab.start("node3")

@@ -75,3 +75,13 @@ def test_a_node_knows_by_itself_that_one_peer_may_have_its_turn(away, is_healthy
         member["groups"][0] |= {"hindrance": "not-well", "effective_weight": 0, "buckets": 0}
         status["problems"].append(traffic.PEER_CANNOT_SERVE(peer=member["name"], group="website").as_problem())
     assert verdict(status).is_healthy is is_healthy
+
+
+@pytest.mark.parametrize(("resync", "impact"), [(None, "at-risk"), ({"share": 0.5}, "planned")])
+def test_a_standby_that_is_behind_is_the_cause_whichever_node_says_so(resync, impact):
+    cluster = Cluster()
+    cluster.have("node2", "shopdb", "mirror", "ALONE", "Ready")
+    cluster.said["node2"]["mirrors"][0]["resync"] = resync
+    report(cluster, "node2", mirrors.NOT_IN_SYNC(mirror="shopdb"))
+    report(cluster, "node1", modules.MODULE_WAITS(module="shopdb", cause="it falls behind"))
+    assert causes(cluster) == [(impact, "not-in-sync", "node1")]

@@ -19,6 +19,7 @@ ALERTS = (FILES / "farm-alerts.yml").read_text()
 PANELS = json.loads(DASHBOARD)["panels"]
 
 
+@pytest.mark.filterwarnings("ignore:Prefer using dashboardv2")  # Older Grafanas do not read that schema.
 def test_the_dashboard_is_what_its_generator_writes():
     assert runpy.run_path(ROOT / "packaging/dashboard.py")["text"]() == DASHBOARD, "run `make docs`"
 
