@@ -172,7 +172,10 @@ def test_the_database_leaves_a_server_that_clients_no_longer_reach(lab: Lab, tmp
             farm.wait("it names the one cause", lambda: set(farm.problems(other(here))) == {"node-cut-off"})
             assert lab.server(other(here)).run(["farmctl", "switchover", "db"]).returncode == ExitCode.REFUSED
         finally:
-            print(lab.server(here).run(["farmctl", "status"]).stdout)
+            print(
+                lab.server(here).run(["farmctl", "status"]).stdout,
+                [farm.status(one)["probes"] for one in database.PAIR],
+            )
             database.must(lab, here, "nft", "delete table inet wall")
     in_order(lab, other(here))
 

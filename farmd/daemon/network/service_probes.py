@@ -213,7 +213,7 @@ class ServiceProbes(Controller):
         served = await asyncio.to_thread(self._served) if rules or self._ports.are_any else ()
         silent = unserved(self._config, rules, served) if rules else ()
         rules = [rule for rule in rules if rule not in silent and rule.index not in report.missing]
-        return rules, self._ports.wanted(served, time.monotonic())
+        return rules, self._ports.wanted(served, time.monotonic(), rules)
 
     def _client_of(self, vip: Address) -> tuple[ProbePeer, Address] | None:
         """A peer and its address, in the VIP's own network if it has one. Peers take turns: one may be banned."""

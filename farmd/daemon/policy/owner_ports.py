@@ -2,7 +2,7 @@
 """Which ports of a VIP with one owner are probed, on the owner and on its standbys, and which results count. Pure.
 
 A port counts only once it has answered on this node. A firewall may close it on purpose, or admit only some clients,
-and that must move nothing.
+and that must move nothing. A port that a rule names always counts on the owner.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ class OwnerPorts:
         self._first = {(one.group, one.vip.version, one.protocol): one for one in reversed(self._floating.values())}
         mirrors = (module.pair.port for module in config.modules if module.pair)
         self._not_for_clients = {_SSH_PORT, API_PORT, METRICS_PORT, HEALTH_PORT, REGISTER_PORT, SYNC_PORT, *mirrors}
+        self._fenced = config.fenced
         self._opened = set(opened)
         self._retry_s: dict[int, float] = {}
         self._listening: set[Rule] = set()
@@ -52,12 +53,19 @@ class OwnerPorts:
         """Whether this node may own any VIP."""
         return bool(self._named or self._floating)
 
-    def wanted(self, served: Collection[Listener], now_s: float) -> list[Rule]:
-        """Return the ports to probe now. A full queue drops SYNs as a firewall does, but a move would not help."""
+    def wanted(self, served: Collection[Listener], now_s: float, owned: Collection[Rule] = ()) -> list[Rule]:
+        """Return the ports to probe now. `owned`: the rules whose clients come here, so that they must answer."""
         self._listening = set(self._at_floating_vips(served))
+        self._opened.update(port_subject(rule) for rule in self._named if rule in owned)
+        # A database that is still starting listens, but the fence keeps its answers back until it has the clients.
+        fenced = (rule for rule in self._named if rule.group in self._fenced and rule not in owned)
+        starting = [rule for rule in fenced if any(one.takes(rule.protocol, rule.vip, rule.ports) for one in served)]
+        named = [rule for rule in self._named if rule not in starting]
+        # A full queue drops SYNs as a firewall does, but the overload would move along with the VIP.
         full = {one.port for one in served if one.is_full}
-        ports = [*self._named, *sorted(self._listening, key=lambda one: (one.port, one.index))][:MOST_PORTS]
-        return [one for one in ports if one.port not in full and self._retry_s.get(port_subject(one), 0) <= now_s]
+        resting = {subject for subject, retry_s in self._retry_s.items() if retry_s > now_s} - self._opened
+        ports = [*named, *sorted(self._listening, key=lambda one: (one.port, one.index))][:MOST_PORTS]
+        return [one for one in ports if one.port not in full and port_subject(one) not in resting]
 
     def counted(self, port: Rule, outcome: Outcome, now_s: float) -> Outcome | None:
         """Return what a probe's outcome says about the way to this node; None if nothing."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.module.values import ModuleConfig, ModuleMode
+from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.policy.owner_ports import OwnerPorts
 from farmd.daemon.policy.probe_findings import ProbeMeanings
 from farmd.daemon.policy.probe_verdict import ROUTERS, ProbeVerdicts, network_subject, port_subject
@@ -29,7 +29,7 @@ CONFIG = replace(
     rules=(ANY_TCP, ANY_UDP, SQL),
     modules=(
         ModuleConfig("gate", Path(), ModuleMode.LIGHT, vips=(FLOATING,), floating=True, priorities={"node3": 0}),
-        ModuleConfig("db", Path(), ModuleMode.LIGHT, vips=(DATABASE,)),
+        ModuleConfig("db", Path(), ModuleMode.MIRROR, vips=(DATABASE,), pair=PairConfig(("node1", "node3"), ("/db",))),
     ),
 )
 MEANINGS = ProbeMeanings(CONFIG, lambda group: ["eth1"])
@@ -58,6 +58,13 @@ def test_a_standby_without_a_listener_is_reachable_unless_a_firewall_rejects():
     ports = OwnerPorts(CONFIG, ())
     assert ports.counted(SQL, Outcome.RESET, 0) is Outcome.ANSWERED
     assert ports.counted(SQL, Outcome.REFUSED, 6) is Outcome.REFUSED
+
+
+def test_a_database_is_judged_as_soon_as_it_has_the_clients_and_not_while_it_starts():
+    ports = OwnerPorts(CONFIG, ())
+    assert ports.wanted([listener(5432, DATABASE)], 0) == []
+    assert ports.wanted([listener(5432, DATABASE)], 6, owned=[SQL]) == [SQL]
+    assert ports.counted(SQL, Outcome.SILENT, 6) is Outcome.SILENT
 
 
 @pytest.mark.parametrize(("elsewhere", "ended"), [([port_subject(WEB)], {0: [80]}), ([], {})])
