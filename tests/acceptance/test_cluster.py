@@ -245,6 +245,27 @@ def test_a_floating_vip_leaves_a_node_whose_check_fails_and_comes_back(lab):
         others.wait_served_by(["node3"])
 
 
+def test_a_floating_vip_and_the_database_leave_nodes_whose_firewall_shuts_clients_out(lab, commits):
+    farm = Farm(lab)
+    primary = database.primary(lab)
+    closed = {"node3": (FLOATING_VIP, 80), primary: (VIP, 5432)}
+    farm.wait("its port has answered", lambda: any(one.get("port") == 80 for one in farm.status("node3")["probes"]))
+
+    for node, (vip, port) in closed.items():
+        chain = f"type filter hook input priority 0; iif != lo ip daddr {vip} tcp dport {port} drop"
+        database.must(lab, node, "nft", f"table inet wall {{ chain in {{ {chain}; }}; }}")
+
+    try:
+        farm.wait("the standby commits", lambda: runs_of_postgresql(commits) == 2, seconds=90)
+        with Visitors(lab, FLOATING_VIP) as others:
+            others.wait_served_by(["node2"])
+        farm.wait("the one cause is named", lambda: set(farm.problems(database.other(primary))) == {"node-cut-off"})
+    finally:
+        for node in closed:
+            must(lab, node, "nft delete table inet wall")
+    wait_healthy(lab)
+
+
 def test_a_drain_in_the_console_moves_the_visitors(lab, visitors, tmp_path):
     password = json.loads(database.must(lab, "node1", "farmctl", "--json", "user", "add", "ops"))["data"]["password"]
     with contextmanager(chromium_of)(Farm(lab), tmp_path) as browser:

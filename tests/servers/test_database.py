@@ -157,30 +157,6 @@ def test_a_drill_tells_the_pause_that_clients_outside_have(lab: Lab, tmp_path: P
 
 
 @mishap
-def test_the_database_leaves_a_server_that_clients_no_longer_reach(lab: Lab, tmp_path: Path) -> None:
-    here = primary(lab)
-    in_order(lab, here)
-    farm = Farm(lab)
-    farm.wait("its standby is probed", lambda: any(one.get("port") for one in farm.status(other(here))["probes"]))
-    rule = f"iif != lo ip daddr {VIP} tcp dport 5432 drop"
-    wall = f"table inet wall {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}"
-    with committing_clients(lab, tmp_path) as commits:
-        database.must(lab, here, "nft", wall)
-        try:
-            database.wait_state(lab, other(here), "PRIM (Ready)")
-            goes_on(lab, commits)
-            farm.wait("it names the one cause", lambda: set(farm.problems(other(here))) == {"node-cut-off"})
-            assert lab.server(other(here)).run(["farmctl", "switchover", "db"]).returncode == ExitCode.REFUSED
-        finally:
-            print(
-                lab.server(here).run(["farmctl", "status"]).stdout,
-                [farm.status(one)["probes"] for one in database.PAIR],
-            )
-            database.must(lab, here, "nft", "delete table inet wall")
-    in_order(lab, other(here))
-
-
-@mishap
 def test_a_drill_brings_the_database_back_from_behind_a_firewall(lab: Lab, tmp_path: Path) -> None:
     here = primary(lab)
     in_order(lab, here)
