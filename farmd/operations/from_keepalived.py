@@ -271,7 +271,7 @@ class _TakeOver:
         if self._has_stopped and self._beginning.answers:
             with suppress(FarmError):  # keepalived has the VIPs, whatever comes of this.
                 if lost := (yield from self._survey.missing(self._beginning.answers)):
-                    text = f"{some_of(lost)} does not answer under keepalived either now: start its service"
+                    text = f"still no answer from {some_of(lost)}: start what has stopped"
                     yield Progress("give-back", text, values={"services": lost}, kind="warning")
 
     def _beside_keepalived(self) -> list[ModuleConfig]:

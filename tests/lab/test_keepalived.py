@@ -4,10 +4,13 @@
 from __future__ import annotations
 
 import itertools
+import signal
 import socket
 import sys
 import tempfile
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -90,7 +93,7 @@ def test_a_take_over_goes_back_if_it_loses_a_service_and_a_rehearsal_finds_a_bad
             )
             lossy = keepalived.take_over(stop=f"kill $(cat {pid}); {drop(farm, 'node1', 81)}; {keepalived.stop}")
             assert is_given_back(lossy)
-            assert f"{FLOATING} 514/udp and {FLOATING} 81/tcp: it answered under keepalived" in said(lossy)
+            assert f"{FLOATING} 514/udp and {FLOATING} 81/tcp: answered under keepalived" in said(lossy)
             shell(farm, "node1", "nft delete table ip shut")
             shell(farm, "node2", drop(farm, "node2", 81))
             assert keepalived.take_over().returncode == 0
@@ -98,11 +101,36 @@ def test_a_take_over_goes_back_if_it_loses_a_service_and_a_rehearsal_finds_a_bad
 
         rehearse = ("import", "rehearse", str(keepalived.folder / "out"), "--yes")
         failed = farmctl_on(farm, "node1", *rehearse)
-        assert f"{FLOATING} 81/tcp: it did not answer after the move to node2" in said(failed)
+        assert f"{FLOATING} 81/tcp: no answer after the move to node2" in said(failed)
         farm.wait("the VIP is back", lambda: who_serves(farm, FLOATING, 81) == "node1")
         passed = farmctl_on(farm, "node1", *rehearse, "--ignore-port", "81")
         assert passed.returncode == 0, passed.stderr
         assert who_serves(farm, FLOATING) == "node1"
+
+
+def test_a_killed_take_over_goes_on_where_the_directors_are_nodes_and_have_a_floating_vip_too(make_farm):
+    """Only keepalived's VRRP runs here, so its master serves the virtual server alone."""
+    farm = make_farm(console=True)
+    floating = "10.77.0.151"
+    lines = ("interface eth0", "virtual_router_id 51", "@node1 priority 150")
+    conf = block("vrrp_instance front", *lines, block("virtual_ipaddress", lvs.VIP, floating))
+    keepalived = Keepalived(farm, conf + lvs.virtual_server(80, check=block("TCP_CHECK")))
+    with described_on_failure(farm), keepalived.running([floating]), ThreadPoolExecutor() as threads:
+        keepalived.import_files()
+        killed = threads.submit(keepalived.take_over)
+        farm.wait("the backup is stopped", lambda: "node2" not in keepalived.runs_on() or killed.done(), seconds=120)
+        namespace = farm.lab.plan.host("node2").namespace
+        for process in netns.processes(namespace):
+            with suppress(OSError):
+                if "take-over" in Path(f"/proc/{process.pid}/cmdline").read_text().split("\0"):
+                    netns.send_signal(namespace, process, signal.SIGKILL)
+        assert killed.result().returncode == -signal.SIGKILL
+
+        done = keepalived.take_over("--rehearse")
+        assert "comparing what answers" in said(done)
+        assert "The rehearsal has passed" in said(done)
+        assert {who_serves(farm, lvs.VIP) for _ in range(100)} == set(PAIR)
+        assert (keepalived.runs_on(), who_serves(farm, floating)) == ([], "node1")
 
 
 def play_lvs(farm):
@@ -146,7 +174,7 @@ def test_the_real_servers_of_an_lvs_director_serve_alike_without_it(make_farm):
 
         with visitor(farm, lvs.VIP, lvs.WEIGHTED):
             lossy = take_over("; ".join([*(drop(farm, node, lvs.EQUAL) for node in PAIR), f"echo stop >{orders}"]))
-        assert f"{lvs.VIP} {lvs.EQUAL}/tcp: it answered under keepalived" in said(lossy)
+        assert f"{lvs.VIP} {lvs.EQUAL}/tcp: answered under keepalived" in said(lossy)
         assert "keepalived runs as before" in said(lossy)
         shell(farm, "node2", "nft delete table ip shut")
         farm.wait("the director serves again", lambda: who_serves(farm, lvs.VIP, lvs.EQUAL))

@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from string import punctuation
 from urllib.parse import quote
 
+from farmd.config.farm.values import THIS_NODE
 from farmd.config.keepalived.claims import Carried
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement, LineFate
@@ -41,7 +43,8 @@ def server_checks(
             checks = [_script(checker, scripts)]
             timeout_s = _number(scopes, 86400, 0, "misc_timeout") or interval_s
         else:
-            checks = list(_questions(scopes, host, port))
+            targets = checker.all("host") or [checker]
+            checks = [check for target in targets for check in _questions(scopes, target, host, port)]
             timeout_s = _number(scopes, 86400, 0, "connect_timeout") or _CONNECT_S
         fall = int(_number(scopes, 99, _RETRIES[checker.keyword], "retry", "nb_get_retry")) + 1
         yield from (replace(check, interval_s=interval_s, timeout_s=timeout_s, fall=fall) for check in checks)
@@ -59,12 +62,12 @@ def _number(scopes: Sequence[ConfStatement], most: float, default: float, *keywo
     return found.number(0, most, is_whole=False)
 
 
-def _questions(scopes: Sequence[ConfStatement], host: str, port: int) -> Iterator[ModuleCheck]:
+def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str, port: int) -> Iterator[ModuleCheck]:
     checker, server, _ = scopes
     is_page = checker.keyword.endswith("_GET")
     claim = Carried.PAGE_CHECK if is_page else Carried.PORT_CHECK
     checker.claim(claim)
-    places = (*checker.all("host")[:1], checker)
+    places = (target, checker)
     if named := _nearest(places, "connect_ip"):
         named.claim(claim)
         host = host if named.address() == server.address() else str(named.address())
@@ -78,11 +81,14 @@ def _questions(scopes: Sequence[ConfStatement], host: str, port: int) -> Iterato
         checker.lose("it names no port, or no url")
     elif is_page:
         scheme = "https" if checker.keyword == "SSL_GET" else "http"
-        yield from (_page((url, *scopes), f"{scheme}://{endpoint}", port) for url in checker.all("url"))
+        for url in checker.all("url"):
+            yield (page := _page((url, *scopes), f"{scheme}://{endpoint}", port))
+            if digest := url.last("digest"):
+                yield _digest(digest, page, endpoint_text(str(server.address()), port))
     elif checker.keyword != "DNS_CHECK":
         if checker.keyword == "SMTP_CHECK":
             for one in (checker, *checker.all("host", "helo_name")):
-                one.differ("one `tcp` check, which waits for no greeting")
+                one.differ("a `tcp` check, which waits for no greeting")
         yield waiting_check(CheckKind.TCP, f"port-{port}", endpoint)
     elif (name := checker.last("name")) and name.value != ".":
         for one in (checker, name, *checker.all("type")):
@@ -106,6 +112,13 @@ def _page(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
         regex.claim(Carried.PAGE_CHECK)
         check = replace(check, text=regex.value)
     return replace(check, host=host.value.partition(":")[0].lower() if host else "", status=_status(url))
+
+
+def _digest(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> ModuleCheck:
+    digest.differ("a `command` check, which needs curl on the real server; a `text` in the `http` check costs less")
+    url = re.sub(rf"(?<=://){THIS_NODE}:\d+", own_endpoint, page.target, count=1)
+    fetch = shlex.join(["curl", "-gks", "--noproxy", "*", *["-H", f"Host: {page.host}"] * bool(page.host), url])
+    return waiting_check(CheckKind.COMMAND, "digest", f"{fetch} | md5sum | grep -Fiqe {shlex.quote(digest.value)}")
 
 
 def _status(url: ConfStatement) -> int | None:

@@ -31,7 +31,7 @@ _LOST = {
     "[ul]threshold": "farmd does not limit connections: set the limit in the service",
     "persistence_engine": "farmd places clients by address and port only",
     "FILE_CHECK": "use `farmctl drain` or `farmctl weight`, or a [[check]] with `sets_weight`",
-    "digest|regex.*": "the check cannot judge the page in this way: give it a `text` that the page must contain",
+    "regex.*": "the check cannot judge the page in this way: give it a `text` that the page must contain",
 }
 _DIFFERING = {
     "notify_(master_rx_lower_pri|deleted)": "farmd has no such event, so it never runs",

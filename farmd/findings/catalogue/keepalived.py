@@ -79,7 +79,7 @@ DIRECTORS_NOT_SWITCHED = KEEPALIVED_NOT_SWITCHED.variant(
 TAKE_OVER_LOSES = refusal(
     "take-over-loses-service",
     "{services}",
-    "it answered under keepalived, and does not under farmd",
+    "answered under keepalived, but not under farmd",
     "See whether a script stops it, or it needs the VIP on an interface. If no client needs it, add --ignore-port",
     raises=FarmError,
 )
@@ -111,7 +111,7 @@ NOTHING_TO_REHEARSE = REHEARSAL_UNREADY.variant(
 REHEARSAL_LOSES = refusal(
     "rehearsal-failed",
     "{services}",
-    "it did not answer after the move to {nodes}",
+    "no answer after the move to {nodes}",
     "farmd has each VIP on its former node. Repair the service or the firewall, and run `farmctl import rehearse`",
     runbook=_PAGE,
     raises=FarmError,

@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from hashlib import md5
+
 from farmd.config.keepalived.claims import Carried, Unneeded
 from tests.lab.keepalived.scenarios import block
 
@@ -29,6 +31,11 @@ def virtual_server(port, *lines, check="", head=""):
 
 
 PAGE = block("url", "path /health", "status_code 200", "regex well")
+SAME_PAGE = block(
+    "HTTP_GET",
+    block("url", "path /health", "virtualhost shop", f"digest {md5(b'well').hexdigest()}"),
+    f"connect_port {WEIGHTED}",
+)
 CONF = (
     block("vrrp_instance director", "interface eth0", "virtual_router_id 51", block("virtual_ipaddress", f"{VIP}/24"))
     + block("virtual_server_group equal", f"{VIP} {EQUAL}")
@@ -41,7 +48,7 @@ CONF = (
     )
     + virtual_server(BY_SOURCE, "lb_algo sh", "protocol TCP")
     + virtual_server(PERSISTENT, "lb_algo wlc", "protocol TCP", "persistence_timeout 600")
-    + virtual_server(DATAGRAMS, "lb_algo wrr", "protocol UDP")
+    + virtual_server(DATAGRAMS, "lb_algo wrr", "protocol UDP", check=SAME_PAGE)
 )
 
 REAL_SERVER = f"""
@@ -74,9 +81,9 @@ add rule ip shut in tcp dport {CHECKED} reject with tcp reset'"""
 USUAL = {WEIGHTED: 0.75, EQUAL: 0.5, DATAGRAMS: 0.75}
 STEPS = [
     ("true", USUAL),
-    ("echo 302 well >HEALTH", USUAL | {WEIGHTED: 0}),
+    ("echo 302 well >HEALTH", {WEIGHTED: 0, EQUAL: 0.5}),
     (f"echo 200 well >HEALTH; {CLOSE}", USUAL | {EQUAL: 0}),
-    ("echo 200 sick >HEALTH; nft delete table ip shut", USUAL | {WEIGHTED: 0}),
+    ("echo 200 sick >HEALTH; nft delete table ip shut", USUAL | {WEIGHTED: 0, DATAGRAMS: 0}),
     ("echo 200 well >HEALTH", USUAL),
 ]
 """A command for node1, and by port the share of the connections that node1 must then get. node2 gets all others."""

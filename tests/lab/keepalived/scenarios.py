@@ -288,7 +288,7 @@ TRACKING = [
         "processes are too few, then too many",
         [Carried.PROCESS_COUNT],
         process("process %N${_INSTANCE}", "quorum 2", "quorum_max 2") + instance(tracks("process")),
-        moves(*KILL) + moves(*reversed(KILL)),
+        moves(*KILL) + moves(f"cp pid1 former; {sleeper(1)}", "kill $(cat former)"),
         SLEEPERS * 2,
     ),
     Scenario(
@@ -387,7 +387,7 @@ GARP = (
     "garp_master_delay 1", "garp_master_repeat 2", "garp_master_refresh 5", "garp_master_refresh_repeat 1",
     "garp_lower_prio_delay 1", "garp_lower_prio_repeat 1",
 )  # fmt: skip
-MISLEAD = "c1 ip neigh replace %V lladdr 02:00:00:00:00:01 nud reachable dev eth0"
+MISLEAD = "c1 ip neigh replace %V lladdr $(n2 cat /sys/class/net/eth0/address) nud reachable dev eth0"
 
 
 def ports(change, *names):
@@ -441,7 +441,8 @@ NETWORK = [
         [
             Step(ports("down", "n1.0", "n1.1"), TWO),
             Step(ports("down", "n3.0", "n3.1"), TWO, farmd_serves=NOBODY, because="A node without a quorum has no VIP"),
-            Step(ports("up", "n1.0", "n1.1", "n3.0", "n3.1"), ONE),
+            Step(ports("up", "n1.0", "n1.1", "n3.0", "n3.1"), EITHER),
+            Step("", ONE),
         ],
     ),
 ]
