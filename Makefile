@@ -18,7 +18,7 @@ LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),-
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help demo test acceptance test-long check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs figures
+.PHONY: help demo test acceptance test-long check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs figures pictures
 
 help:
 	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
@@ -37,6 +37,7 @@ help:
 	@echo "make repository KEY=... URL=...  signed apt and dnf repositories, in dist/repository/"
 	@echo "make docs      the generated pages and diagrams in docs/, and the manual as a site in .build/manual"
 	@echo "make figures   measures docs/figures.md anew on an idle machine (as root, half an hour); ONLY='NAME...', RESUME=1"
+	@echo "make pictures  the screenshots in docs/console, from a lab under load (as root, seven minutes)"
 	@echo "make setup     packages, .venv, C and BPF; the others call it"
 	@echo "make clean     remove what was built, .venv included"
 
@@ -89,11 +90,15 @@ repository: packages
 docs: setup
 	@$(BIN)/python -m tests.diagrams
 	@$(BIN)/python -m bench.figures
+	@$(BIN)/python packaging/dashboard.py
 	@$(BIN)/python packaging/manual.py --reference --check --site .build/manual
 
 figures: deb
 	@PYTHON="$(PYTHON)" .ci/setup package
 	@$(BIN)/python -m bench.measure $(if $(RESUME),--resume) $(ONLY)
+
+pictures: deb
+	@$(BIN)/python -m tests.browser.pictures
 
 lock: setup
 	@$(BIN)/python packaging/lock.py

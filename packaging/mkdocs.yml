@@ -32,6 +32,7 @@ nav:
       - how-to/virtual-machine.md
       - how-to/standalone-mirror.md
       - how-to/from-keepalived.md
+      - how-to/from-lvs.md
       - how-to/from-safekit.md
   - Cluster:
       - how-to/switches.md
@@ -50,6 +51,7 @@ nav:
       - how-to/upgrade.md
       - how-to/go-back.md
       - how-to/backup-restore.md
+      - how-to/top.md
       - how-to/console.md
       - how-to/monitoring.md
       - how-to/ansible.md
