@@ -282,7 +282,7 @@ def _expanded(expression: str) -> str:
 
 
 def _query(expression: str, legend: str, name: str = "A") -> prometheus.Dataquery:
-    return prometheus.Dataquery().expr(_expanded(expression)).legend_format(legend).ref_id(name)
+    return prometheus.Dataquery().expr(_expanded(expression)).legend_format(legend).ref_id(name).range()
 
 
 def _words(colours: Mapping[str, str]) -> list[model.ValueMapping]:

@@ -91,5 +91,5 @@ def test_an_administrator_adds_a_vip_in_a_form_and_sees_every_error(farm: Farm, 
     farm.wait("all have it", lambda: "10.77.0.123" in farm.status("node3")["vips"], seconds=60)
     person.go("/")
     person.reads("port 80, 53/udp")
-    person.reads("Open connections by node")
+    person.reads("Requests a second by node")
     person.close()

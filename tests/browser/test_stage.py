@@ -134,7 +134,7 @@ def test_the_keyboard_reaches_everything_and_shows_where_it_is(tmp_path: Path, c
             page.keyboard.press("Tab")
         page.keyboard.press("Escape")
         expect(more).to_be_focused()
-        for key in ("Enter", "Tab", "Tab", "Tab", "Enter"):
+        for key in ("Enter", *["Tab"] * 4, "Enter"):
             page.keyboard.press(key)
         page.get_by_text("Compare both replicas of shopdb?").wait_for()
         context.close()

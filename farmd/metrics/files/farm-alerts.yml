@@ -39,7 +39,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
       - alert: FarmNoMemberServing
-        expr: group by (farm) (farm_node:up) unless on (farm) farm_up{role="node"} == 1
+        expr: group by (farm) (farm_node:up or farm_up) unless on (farm) farm_up{role="node"} == 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -49,7 +49,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-quorum.html'
 
       - alert: FarmAbsent
-        expr: absent(farm_node:up)
+        expr: absent(farm_up) and absent(farm_node:up)
         for: 5m
         labels: {severity: critical}
         annotations:
