@@ -135,6 +135,8 @@ class StoryBook:
         self._first = True
         """Whether this node is the first one of the newest view."""
         self._open: list[Draft] = []
+        self._is_starting: dict[str, bool] = {}
+        """By module, whether it runs for the first time, and has been neither healthy nor failed yet."""
 
     def hear(self, number: int, moment: Moment) -> None:
         """One more event of this node; `number` is its id."""
@@ -160,6 +162,8 @@ class StoryBook:
                 one for one in self._open if one.kind != EventType.LEASE_LOST or moment.at_ms - one.began_ms > _BLINK_MS
             ]
         module = moment.module
+        if self._is_part_of_first_start(moment):
+            return
         is_command = moment.kind.endswith("_requested")
         leaves = moment.kind == ModuleEventType.SHARE and not moment.serves
         for draft in self._open:  # A takeover right after a swap or a trial is a failure, and its own story.
@@ -201,6 +205,18 @@ class StoryBook:
     def drafts(self) -> tuple[Draft, ...]:
         """Stories that go on."""
         return tuple(self._open)
+
+    def _is_part_of_first_start(self, moment: Moment) -> bool:
+        """Follow a module's first start. A port that is not open yet is no failure: the module reports those itself."""
+        module = moment.module
+        if moment.kind == ModuleEventType.SHARE or (moment.kind in FAILURES and moment.kind.startswith("module.")):
+            self._is_starting[module] = False
+        elif moment.kind == ModuleEventType.STATE and moment.data.get("runs") and module not in self._is_starting:
+            own = [one for one in self._open if one.module == module]
+            early = [one for one in own if one.kind == EventType.SERVICE_LOST and not (one.is_told or one.awaits)]
+            self._open = [one for one in self._open if one not in early]
+            self._is_starting[module] = own == early
+        return moment.kind == EventType.SERVICE_LOST and self._is_starting.get(module, False)
 
     def _adjusted(self, number: int, moment: Moment) -> None:
         """A lowered share has a story of its own, until it is whole again. A mild relapse soon after has none."""

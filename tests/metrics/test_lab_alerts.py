@@ -174,6 +174,8 @@ def test_planned_work_fires_nothing(watched, site):
         watched.lab.start("node3")
         must(watched.lab, "node3", "farmctl", "leave")
         watched.stays_quiet("node-left")
+        watched.lab.start("node3")
+        watched.evaluated('farm_up{node="node3"} == 1')
         watched.farmctl("undrain", "node3")
         watched.farmctl("status", "--wait")
     assert watched.fired() == []
