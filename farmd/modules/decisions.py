@@ -64,7 +64,8 @@ def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
     if not config.default_rules:
         return own
     taken = {rule.label for rule in own}
-    defaults = [_default(check) for check in config.checks if check.action is not ModuleAction.NONE]
+    weighted = {check.kind for check in config.checks if check.weight}
+    defaults = [_default(check, weighted) for check in config.checks if check.action is not ModuleAction.NONE]
     return (*own, *dict.fromkeys(rule for rule in defaults if rule.label not in taken))
 
 
@@ -104,9 +105,11 @@ def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[Rule
     return found
 
 
-def _default(check: ModuleCheck) -> FailoverRule:
+def _default(check: ModuleCheck, weighted: set[CheckKind]) -> FailoverRule:
+    """A rule for a whole class would also act on its checks with a weight, which only shift the priority."""
     if check.kind in _CLASS_LABELS and check.action is _class_action(check.kind):
-        resource, label = f"{check.kind}.?", _CLASS_LABELS[check.kind]
+        resource = check.resource if check.kind in weighted else f"{check.kind}.?"
+        label = _CLASS_LABELS[check.kind]
     else:
         resource, label = check.resource, f"{_PREFIXES.get(check.kind, check.kind)}_{check.name}"
     return FailoverRule(label, Comparison(resource, ResourceState.DOWN), check.action)

@@ -18,6 +18,8 @@ from farmd.config.keepalived.modules import NodeFile, import_files
 from farmd.config.keepalived.other_keywords import UNNEEDED_KEYWORDS
 from farmd.config.module.review import review
 from farmd.findings.catalogue.keepalived import OUTPUT_EXISTS
+from farmd.model.resources import ResourceState
+from farmd.modules.decisions import decide, failover_rules
 from tests.lab.keepalived import lvs
 from tests.lab.keepalived.running import PAIR, Placed
 from tests.lab.keepalived.scenarios import LABS, block
@@ -255,6 +257,12 @@ def test_a_reversed_script_passes_if_it_fails_or_hangs(imported, command, timeou
         script(f"timeout {timeout_s}", command=command) + instance("track_script { chk weight 0 reverse }")
     )
     assert subprocess.call(found.modules[0].checks[0].target, shell=True) == status
+
+
+def test_an_interface_with_a_weight_never_makes_its_module_wait(imported):
+    rules = failover_rules(imported(instance("track_interface { eth1 weight -5 }")).modules[0])
+    assert not decide(rules, {"intf.eth1": ResourceState.DOWN}, {}).waits_for
+    assert decide(rules, {"intf.eth0": ResourceState.DOWN}, {}).waits_for
 
 
 def test_routes_may_differ_by_node_and_rules_keep_their_order(imported):
