@@ -13,6 +13,7 @@ from farmd.findings.catalogue.members import NO_LEASE
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import (
+    NETWORK_CUT_OFF,
     NO_LISTENER,
     NO_LISTENER_ANYWHERE,
     PEER_CANNOT_SERVE,
@@ -51,8 +52,6 @@ def merged_problems(statuses: Mapping[str, FarmStatus], unserved: Sequence[Servi
 
 def ejection(of_peer: ProblemData, problems: Sequence[ProblemData]) -> ProblemData | None:
     """Return why a node takes no clients, if it fails them or is cut off. Heartbeats say only that it takes none."""
-    from farmd.findings.catalogue.probes import NETWORK_CUT_OFF  # A healthy cluster's status needs none of that file.
-
     subject = ([of_peer["values"].get("peer")], of_peer.get("module"))
     failing = (one for one in problems if NODE_FAILS_CLIENTS.matches(one) and one["values"]["is_out"])
     found = (*failing, *filter(NETWORK_CUT_OFF.matches, problems))

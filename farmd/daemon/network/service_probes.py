@@ -31,9 +31,9 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.findings.catalogue.probes import (
     FLOATING_SERVICE_ENDED,
-    NETWORK_CUT_OFF,
     UDP_UNPROBED,
 )
+from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
 from farmd.findings.finding import Finding
 from farmd.host.frames.client_probe import Outcome
 from farmd.host.frames.gateway import reachable

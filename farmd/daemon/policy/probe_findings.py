@@ -11,7 +11,6 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.probe_verdict import NETWORKS, ROUTERS, is_port, network_subject, port_subject, rule_and_port
 from farmd.findings.catalogue.probes import (
     FLOATING_PORT_CLOSED,
-    NETWORK_CUT_OFF,
     PORT_CUT_OFF,
     PROBE_REFUSED,
     PROBE_UNANSWERED,
@@ -19,6 +18,7 @@ from farmd.findings.catalogue.probes import (
     ROUTER_UNREACHABLE,
     WRONG_SOURCE,
 )
+from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
 from farmd.findings.finding import Finding
 from farmd.host.frames.client_probe import Outcome
 from farmd.model.answers import ProbeData

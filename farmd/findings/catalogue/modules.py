@@ -2,8 +2,7 @@
 """Findings about modules: applications that do not serve, and what would prevent a failover."""
 
 from farmd.findings.catalogue.members import ONE_VOTER
-from farmd.findings.catalogue.probes import NETWORK_CUT_OFF
-from farmd.findings.catalogue.traffic import FARMD_STOPPED
+from farmd.findings.catalogue.traffic import FARMD_STOPPED, NETWORK_CUT_OFF
 from farmd.findings.finding import Severity, error, warning
 
 _SHOW = "See `farmctl module show {module}`"

@@ -2,6 +2,7 @@
 """What other nodes find when they ask a node's services as a client would."""
 
 from farmd.findings.catalogue.host import PORT_CLOSED
+from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
 from farmd.findings.finding import Severity, error, warning
 
 PROBE_UNANSWERED = PORT_CLOSED.variant(
@@ -48,14 +49,6 @@ FLOATING_SERVICE_ENDED = error(
     runbook="vip-silent",
     logged_as="port.closed",
     after_s=8.0,
-)
-NETWORK_CUT_OFF = error(
-    "node-cut-off",
-    "clients of {group} cannot reach {peer}: no host answers it on {interfaces:,}, where another node gets answers",
-    "Check the switch port of {peer}, and its VLAN. Clients go to another node if one can take them",
-    runbook="some-clients-fail",
-    logged_as="host.trouble",
-    varying=("interfaces",),
 )
 ROUTER_CUT_OFF = NETWORK_CUT_OFF.variant(
     text="clients of {group} cannot reach {peer}: the IPv{version} router does not answer it, but answers another node",

@@ -2,7 +2,6 @@
 """Findings about clients: groups that nobody serves, and services that are gone while their nodes are fine."""
 
 from farmd.findings.catalogue.members import NODE_FAILED
-from farmd.findings.catalogue.probes import NETWORK_CUT_OFF
 from farmd.findings.finding import error, refusal, warning
 
 _START = (
@@ -32,6 +31,14 @@ NO_LISTENER_ANYWHERE = NO_LISTENER.variant(
 )
 NO_LISTENER_YET = NO_LISTENER.variant(text="nothing on {me} listens on {rules}", remedy=_START)
 
+NETWORK_CUT_OFF = error(
+    "node-cut-off",
+    "clients of {group} cannot reach {peer}: no host answers it on {interfaces:,}, where another node gets answers",
+    "Check the switch port of {peer}, and its VLAN. Clients go to another node if one can take them",
+    runbook="some-clients-fail",
+    logged_as="host.trouble",
+    varying=("interfaces",),
+)
 PEER_CANNOT_SERVE = error(
     "peer-cannot-serve",
     "{peer} cannot serve new clients of group {group}: {why}" + _WHO_SERVES,

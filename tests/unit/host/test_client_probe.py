@@ -52,7 +52,7 @@ def test_what_probes_find(net: str, length: str) -> None:
 
         found = peer.run(asyncio.run, probe())
 
-        assert found == ["answered", "refused", "silent", "refused", "wrong-source", "silent", "silent"]
+        assert found == ["answered", "reset", "silent", "refused", "wrong-source", "silent", "silent"]
         assert node.run(asyncio.run, rules.arrived()) == {PORTS[5]}
         assert "SYN-RECV" not in node.shell("ss -Htna")
         for quiet, take in ((web, web.accept), (log, lambda: log.recv(1))):
