@@ -84,11 +84,10 @@ class _CommonRuns:
 
 
 class _SharedProbe(ModuleProbe):
-    keeps_time = True
-
     def __init__(self, runs: _CommonRuns, own: ModuleProbe) -> None:
         self._runs = runs
         self._own = own
+        self.keeps_time = own.keeps_time
         self._spent = runs.count
         """So many of the runs this module has counted, or must not count."""
 
