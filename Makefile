@@ -95,6 +95,7 @@ docs: setup
 
 figures: deb
 	@PYTHON="$(PYTHON)" .ci/setup package
+	@PYTHON="$(PYTHON)" .ci/setup figures
 	@$(BIN)/python -m bench.measure $(if $(RESUME),--resume) $(ONLY)
 
 pictures: deb
