@@ -13,7 +13,7 @@ import typer
 
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
-from farmd.findings.catalogue.tools import METRICS_OFF, METRICS_ON_LOOPBACK
+from farmd.findings.catalogue.tools import METRICS_OFF, METRICS_ON_LOOPBACK, METRICS_PORT_TAKEN
 from farmd.model.nodes import SILENT
 from farmd.model.rules import at_port
 from farmd.operations import change
@@ -61,10 +61,14 @@ def metrics(
     host, _, number = values.get("metrics", {}).get("listen", f"127.0.0.1:{METRICS_PORT}").strip().rpartition(":")
     port_in_use = port or int(number)
     addresses = {one["name"]: ip_address(one["address"]) for one in members}
+    heard = {one["name"]: one["address"] for one in members if one["state"] not in SILENT}
     listen = ip_address(host.strip("[]"))
     if switch is MetricsSwitch.OFF:
         text = edit(text, Remove(("metrics",)))
     elif switch or port:
+        is_new_port = "metrics" not in values or port_in_use != int(number)
+        if is_new_port and (taken := heard.keys() - _unreachable(heard, port_in_use, 0)):
+            raise METRICS_PORT_TAKEN.error(port=port_in_use, nodes=sorted(taken))
         if not listen.is_unspecified:
             listen = ip_address("::" if any(one.version == 6 for one in addresses.values()) else "0.0.0.0")
         text = edit(text, Set(("metrics", "listen"), at_port(listen, port_in_use)))
@@ -76,7 +80,6 @@ def metrics(
     if switch is MetricsSwitch.OFF:
         session.done("metrics are off")
         return
-    heard = {one["name"]: one["address"] for one in members if one["state"] not in SILENT}
     unreachable = _unreachable(heard, port_in_use, _LISTENS_S if is_changed else 0)
     targets = {name: at_port(address, port_in_use) for name, address in addresses.items()}
     config = scrape_config(values["farm"]["name"], targets)

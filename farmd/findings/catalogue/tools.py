@@ -34,6 +34,9 @@ TRACE_RUNNING = refusal(
 )
 METRICS_OFF = refusal("metrics-off", "metrics", "they are off", "Run `farmctl metrics on`", runbook="monitoring")
 METRICS_ON_LOOPBACK = METRICS_OFF.variant(text="each node serves them only on its loopback address")
+METRICS_PORT_TAKEN = refusal(
+    "metrics-port-taken", "port {port}", "something else listens there on {nodes}", "Choose another with --port"
+)
 UNIT_STILL_RUNS = refusal("unit-still-runs", "{unit}", "its previous run has not ended", "Wait until that run ends")
 API_SOCKET_IN_USE = refusal(
     "api-socket-taken",
