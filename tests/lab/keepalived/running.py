@@ -12,7 +12,7 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import cycle, pairwise
 from pathlib import Path
 
 from farmd.base.errors import TimedOut
@@ -22,6 +22,8 @@ from tests.lab.floating import NODES, farmctl_on, shell
 from tests.lab.keepalived.scenarios import CLOCK, ONE, Scenario, Step
 
 PAIR = NODES[:2]
+_PORTS = cycle(range(10000, 60000))
+"""IPVS drops a connection whose port it remembers for a real server that has failed since."""
 CLIENT = """
 import http.client, select, sys, time
 kept = http.client.HTTPConnection(sys.argv[1], timeout=20)
@@ -58,7 +60,7 @@ def who_serves(farm, vip, port=80, source="", kind=socket.SOCK_STREAM):
     def ask():
         with suppress(OSError), socket.socket(type=kind) as client:
             client.settimeout(0.5)
-            client.bind((source, 0))
+            client.bind((source, next(_PORTS)))
             client.connect((vip, port))
             client.settimeout(3)
             client.send(b"GET / HTTP/1.0\r\n\r\n")
