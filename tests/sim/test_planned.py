@@ -60,6 +60,15 @@ def test_a_drained_node_holds_its_connections_until_the_daemon_forgets_them() ->
     assert {peer.node: peer.state for peer in status(world, 0).peers}[N1] is MemberState.DRAINED
 
 
+def test_members_have_been_up_since_before_a_move_of_buckets() -> None:
+    world = formed(Farm(3))
+    wait(world, SECOND)
+    before = [[peer.since_ns for peer in status(world, node).peers] for node in range(3)]
+    world.request(N1, SetWeight(N1, 50, None))
+    wait(world, SECOND)
+    assert [[peer.since_ns for peer in status(world, node).peers] for node in range(3)] == before
+
+
 def test_a_database_that_another_node_takes_answers_here_no_more() -> None:
     """The daemons may hang, so that nobody has stopped it. While no other node has it, its last answers may leave."""
     world = formed(Farm(3, fenced=True))

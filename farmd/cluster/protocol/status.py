@@ -34,7 +34,7 @@ class MemberStates:
         if state.view.voter_set != self._voter_set:
             self._voter_set, self._writing_since_ns = state.view.voter_set, {}
         self._writing_since_ns = {node: self._writing_since_ns.get(node, now_ns) for node in _writing(state, now_ns)}
-        is_between_views = not state.started and state.opened and state.lease.deadline_ns > now_ns
+        is_between_views = not state.started and state.lease.deadline_ns > now_ns
         for node in sorted(state.settings.everyone):
             was = self._since.get(node, (None, 0))[0]
             now = _member_state(state, now_ns, node)
