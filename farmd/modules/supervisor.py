@@ -464,7 +464,8 @@ class ModuleSupervisor:
         self.placement.note_health()
         good, bad = self.checks.verdict()
         if not self.machine.serves:
-            wanted, reason = False, self._cause or "its application is not running"
+            why_not = "clients cannot reach it" if self.placement.cut_off else "its application is not running"
+            wanted, reason = False, self._cause or why_not
         elif good is None:
             return  # Not known yet: a restart of farmd must not move clients.
         elif not good:

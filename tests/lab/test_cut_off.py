@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 from contextlib import contextmanager
 
@@ -155,6 +156,15 @@ def test_the_node_that_loses_packets_is_named_and_keeps_the_vip(farm, healthy):
         shell(farm, "node1", "nft delete table netdev loss")
         assert "packets-lost" not in farm.problems("node2")
         assert moves(farm, before) == []
+
+
+def test_an_idle_client_is_reset_when_the_vip_moves(farm, healthy):
+    with healthy, netns.in_namespace(farm.lab.plan.switch, lambda: socket.create_connection((VIP, 80), 20)) as idle:
+        farm.lab.api("node1").drain("node1", force=True)
+        with pytest.raises(ConnectionResetError):
+            idle.recv(1)
+        farm.wait("node2 serves", lambda: served_by(farm) == "node2")
+        farm.lab.api("node1").ready("node1")
 
 
 def test_a_route_goes_with_its_line_and_a_wrong_one_is_reported(farm, healthy):

@@ -280,7 +280,7 @@ class SingleInstance(Controller, Placement):
             return None if machine.runs else HookState.FAULT if machine.failure else HookState.STOP
         if not report.has_lease:
             return HookState.FAULT if self._hooks.has_begun else None
-        if machine.waits_for and not supervisor.is_follower:
+        if (machine.waits_for and not supervisor.is_follower) or self._is_cut_off():
             return HookState.FAULT
         if not seen.has_lease or machine.unsure or not self._preference.is_sure:
             return None

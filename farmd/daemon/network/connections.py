@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from operator import and_
@@ -189,6 +189,27 @@ class OldConnections:
 
         return self._end(list(filter(is_cut, found)), [])
 
+    def stranded_groups(self, report: EngineReport) -> set[int]:
+        """Return the groups of floating VIPs that this node still holds, though their packets go to the new owner.
+
+        Only in `directed` does that node send them on. Elsewhere it would drop them for seconds before it resets.
+        """
+        config = self._config
+        view = report.view
+        if view is None or not report.started or config.delivery not in (Delivery.FLOOD, Delivery.MULTICAST):
+            return set()
+        floating = {module.name for module in config.modules if module.floating}
+        left = (
+            one.index
+            for one, bits in zip(config.groups, report.bitmaps, strict=False)
+            if one.name in floating and bits.held and not bits.own
+        )
+        return {group for group in left if any(view.weights[group][node] for node in view.members - {config.me.id})}
+
+    def end_groups(self, groups: Collection[int]) -> None:
+        """Reset the connections at the floating VIPs of `groups`, so that idle clients notice. Raises KernelError."""
+        self._end(sockets.connections(tuple({rule.vip for rule in self._config.rules if rule.group in groups})), [])
+
     def end_all(self) -> None:
         """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""
         if self._config.filters:
@@ -279,6 +300,7 @@ class SocketCensus(Controller):
         rest_s = self._counted_s + self._cost_s * (_DRAIN_REST if is_drained else _REST) - clock()
         with suppress(*self.tolerates):
             await asyncio.to_thread(self._old.poll, report)
+            await self._end_stranded(report)
             if rest_s <= 0 and self._engine.goes_by_our_config(report):
                 self._counted_s = clock()
                 self._cost_s = 0.0
@@ -340,6 +362,12 @@ class SocketCensus(Controller):
                 empty = tuple(map(and_, empty, (await self.take(report)).forgettable))
         if any(empty):  # No SYN passes in a held bucket, so an empty one stays empty.
             await self._engine.call(ForgetHeld(list(empty), ballot))
+
+    async def _end_stranded(self, report: EngineReport) -> None:
+        if report.view and (groups := self._old.stranded_groups(report)) and self._engine.goes_by_our_config(report):
+            held = [one.held if group in groups else 0 for group, one in enumerate(report.bitmaps)]
+            await self._engine.call(ForgetHeld(held, str(report.view.ballot)))
+            await asyncio.to_thread(self._old.end_groups, groups)
 
     async def _end_overdue(self, report: EngineReport) -> None:
         if report.view is None or report.view.ballot == self._swept_in:

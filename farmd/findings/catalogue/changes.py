@@ -247,7 +247,8 @@ VIP_UNFILTERED = refusal(
     "VIP {vip}",
     "{me} has this VIP's network on {card}, but the filter is on {filtered}, so clients that come by {card} get no "
     "answer",
-    'Name "{card}" in `interfaces` below [node] in farm.toml on {me}, and run `farmctl reload`',
+    'Name "{card}" in `interfaces` below [node] in farm.toml on {me}, beside {filtered}, and run `farmctl reload`. '
+    "Do the same on the other nodes",
     raises=KernelError,
 )
 ADDRESS_MISSING = refusal(
