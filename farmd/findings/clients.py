@@ -21,13 +21,17 @@ from farmd.findings.catalogue.balancing import (
     SHARE_RETURNING,
 )
 from farmd.findings.finding import Finding
-from farmd.model.traffic import WITH_SESSIONS
+from farmd.model.traffic import WAITS_MS, WITH_SESSIONS
+from farmd.traffic.rates import rates_of, time_text
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ProblemData
 
 _MOST = 0.5
 _NEARLY_ALL = 0.9
+_LEAST_ANSWERS = 10
+_SLOW_S = 0.1
+_FAR_SLOWER = 20
 _LEAST_ERRORS = 5
 """The errors within ten seconds that are worth a warning, however few clients have got them."""
 
@@ -78,7 +82,8 @@ class ServiceClients:
     def _slowness(self, node: str) -> Finding | None:
         lateness = [one if at < Symptom.UNANSWERED else Votes() for at, one in enumerate(self._votes[node])]
         others = pooled(votes for peer, votes in self._votes.items() if peer != node)
-        if (evidence := find_evidence(timeless(lateness), [timeless(others)], RELAPSE)) is None:
+        evidence = find_evidence(timeless(lateness), [timeless(others)], RELAPSE)
+        if not (cause := evidence.text if evidence else self._slow_for_few(node)):
             return None
         status = self._statuses[node]
         is_fixed = all(one["group"] != self._name for one in status.get("balancing", ()))
@@ -86,10 +91,28 @@ class ServiceClients:
         return NODE_SLOW_WITH_SHARE(
             server=node,
             group=self._name,
-            cause=evidence.text,
+            cause=cause,
             is_fixed=is_fixed and not has_sessions,
             has_sessions=has_sessions,
         )
+
+    def _slow_for_few(self, node: str) -> str:
+        """Say how slow a node is that has too few clients to count them, as behind proxies; "" unless it is far off."""
+        clients = self._votes[node][Symptom.LATE_32_MS]
+        own = [self._traffic[node]]
+        others = [one for peer, one in self._traffic.items() if peer != node]
+        answers = min(sum(sum(one["answers_by_time"]) for one in side) for side in (own, others))
+        are_late = clients.bad > 1 or clients.fraction >= _MOST
+        if not (1 < clients.total < PROOF.clients and are_late) or answers < _LEAST_ANSWERS:
+            return ""
+        own_s = rates_of(own).response_mean_seconds or 0.0
+        others_s = rates_of(others).response_mean_seconds or 0.0
+        # One long poll raises the mean, so most answers must be late, too.
+        quick = sum(own[0]["answers_by_time"][: WAITS_MS.index(Symptom.LATE_32_MS.deadline_ms) + 1])
+        if own_s < max(_SLOW_S, _FAR_SLOWER * others_s) or quick >= _MOST * sum(own[0]["answers_by_time"]):
+            return ""
+        times = f"{time_text(own_s, ' ')} on average, against {time_text(others_s, ' ')} on the other nodes"
+        return f"its few clients wait {times}"
 
     def _errors(self, nodes: Iterable[str]) -> Votes:
         """Under TLS the kernel takes every answer for a good one, so the log counts if it shows more errors."""

@@ -185,10 +185,10 @@ def close_website(cluster: Cluster, *nodes: str) -> None:
         status["problems"] += [one.as_problem() for one in closed]
 
 
-def visit_website(cluster: Cluster, *, slow=(), failing=(), clients: int = 20) -> None:
-    """Each server has had 100 requests in ten seconds, of 20 ms; of 300 ms if it is `slow`."""
+def visit_website(cluster: Cluster, *, slow=(), failing=(), clients: int = 20, slow_ms: int = 300) -> None:
+    """Each server has had 100 requests in ten seconds, of 20 ms; of `slow_ms` if it is `slow`."""
     for node, status in cluster.said.items():
-        took_ms = 300 if node in slow else 20
+        took_ms = slow_ms if node in slow else 20
         answers = tuple(100 * (step == took_ms.bit_length()) for step in range(15))
         counted = RuleTraffic(50, 10**4, 10**6, 0, 100 * (node in failing), 0, answers, 100_000 * took_ms)
         votes = {f"late_{late_ms}_ms": [clients * (took_ms > late_ms), clients] for late_ms in DEADLINES_MS}

@@ -25,6 +25,8 @@ def report(cluster, node, *findings):
         ({"slow": NODES}, None, []),
         ({"slow": ["node2"]}, None, [("warning", "node-slow", "node2")]),
         ({"slow": ["node2"], "clients": 2}, None, []),
+        ({"slow": ["node2"], "clients": 2, "slow_ms": 500}, None, [("warning", "node-slow", "node2")]),
+        ({"slow": ["node2"], "clients": 1, "slow_ms": 500}, None, []),
         ({"failing": NODES}, "down", [("down", "clients-get-errors", *NODES)]),
         ({"failing": NODES[:3]}, "at-risk", [("at-risk", "clients-get-errors", *NODES[:3])]),
         ({"failing": NODES, "clients": 1}, None, [("warning", "clients-get-errors", *NODES)]),
