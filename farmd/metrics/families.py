@@ -23,7 +23,7 @@ from farmd.base.phrases import some_of
 from farmd.findings.causes import Impact, RootCause, root_causes
 from farmd.findings.verdict import HealthVerdict, ServiceState, verdict
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
-from farmd.metrics.totals import BOUNDS_MS, Durations, Totals
+from farmd.metrics.totals import BOUNDS_MS, MOVED_HERE, Durations, Totals
 from farmd.model.answers import Counters, FarmStatus, MemberData, ServiceTrafficData
 from farmd.model.buckets import BUCKETS
 from farmd.model.events import EventType, MirrorEventType, ModuleEventType
@@ -246,7 +246,7 @@ def _happened(counts: Counter[str]) -> Samples:
     yield "farm_mirror_agents_lost_total", (), counts[MirrorEventType.PROCESS_LOST]
     yield "farm_engine_starts_total", (), counts[EventType.ENGINE_STARTED]
     yield "farm_engines_lost_total", (), counts[EventType.ENGINE_LOST]
-    yield "farm_module_takeovers_total", (), counts[ModuleEventType.TAKES_OVER]
+    yield "farm_module_takeovers_total", (), counts[MOVED_HERE]
     yield "farm_deployments_total", ("files",), counts["sync.published"]
     yield "farm_deployments_total", ("roll",), counts[ModuleEventType.ROLLED]
     yield "farm_requests_total", ("done",), counts[EventType.REQUEST_DONE]

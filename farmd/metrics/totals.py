@@ -17,12 +17,14 @@ from typing import Any
 
 from farmd.base.files.durable import replace_file
 from farmd.model.answers import EventData
-from farmd.model.events import EventType
+from farmd.model.events import EventType, ModuleEventType
 
 PHASES = ("detect", "agree", "program")
 """The event of a failover has the length of each in nanoseconds: `detect_ns` and so on."""
 BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 750, 1000, 1500, 2500, 5000, 10000)
 """Upper bounds of the histogram's buckets; the timings promise takeovers around 350 and 600 ms."""
+MOVED_HERE = "moved_here"
+"""Counted beside the events: a standby has begun to serve. The event of a takeover says only that it has tried."""
 
 _VERSION = 1
 
@@ -49,6 +51,8 @@ class Totals:
     last_at: str = ""
     counts: Mapping[str, int] = field(default_factory=dict)
     failovers: Mapping[str, Durations] = field(default_factory=lambda: dict.fromkeys(PHASES, Durations()))
+    standbys: tuple[str, ...] = ()
+    """The modules that would count as `MOVED_HERE`."""
 
     def fold(self, events: Iterable[EventData]) -> Totals:
         """With the events that are not in yet. Ids that begin again are a new log: there, later events are new."""
@@ -57,13 +61,20 @@ class Totals:
             return self
         counts = Counter(self.counts)
         failovers = dict(self.failovers)
+        standbys = set(self.standbys)
         for event in new:
             counts[event["type"]] += 1
+            module = str(event["data"].get("module"))
+            if event["type"] in (ModuleEventType.STANDBY, ModuleEventType.TAKES_OVER):
+                standbys.add(module)
+            elif event["type"] == ModuleEventType.SHARE and event["data"].get("serves") and module in standbys:
+                standbys.remove(module)
+                counts[MOVED_HERE] += 1
             for phase in PHASES:
                 duration_ns = event["data"].get(f"{phase}_ns") if event["type"] == EventType.FAILOVER_DONE else None
                 if isinstance(duration_ns, int) and duration_ns >= 0:
                     failovers[phase] = failovers[phase].observe(duration_ns)
-        return Totals(new[-1]["id"], new[-1]["at"], dict(counts), failovers)
+        return Totals(new[-1]["id"], new[-1]["at"], dict(counts), failovers, tuple(sorted(standbys)))
 
 
 class Memory:
@@ -90,6 +101,7 @@ def _decode(data: dict[str, Any]) -> Totals:
     if data["version"] != _VERSION:
         raise ValueError(f"version {data['version']}")
     totals = Totals(int(data["last_id"]), str(data["last_at"]), {k: int(n) for k, n in data["counts"].items()})
+    totals = replace(totals, standbys=tuple(data.get("standbys", ())))
     if data["bounds_ms"] != list(BOUNDS_MS):
         return totals  # Written with other buckets: what was counted in them cannot be told apart any more.
     read = {name: Durations(tuple(one["counts"]), one["sum_ns"]) for name, one in data["failovers"].items()}

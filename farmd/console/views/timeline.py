@@ -117,6 +117,8 @@ def chart(
 
 
 def _what(story: StoryData) -> str:
+    if story["waited_ms"] is None and not story["ordered"]:  # As after a refused takeover, nothing may have moved.
+        return say("chart.incident", about=story["about"])
     return say("chart.switchover" if story["ordered"] else "chart.failover", about=story["about"])
 
 

@@ -40,7 +40,7 @@ def pages(site, *paths):
 def test_twenty_minutes_fill_an_eighteenth_of_six_hours():
     history = NodeHistory(21600, 600, [{"a": 0}, {"a": 150}, {"a": 300}])
     stories = [
-        {"id": "1", "at": "2026-12-17T09:07:30+00:00", "about": "db", "ordered": False},
+        {"id": "1", "at": "2026-12-17T09:07:30+00:00", "about": "db", "ordered": False, "waited_ms": 900},
         {"id": "2", "at": "2026-12-17T06:00:00+00:00", "about": "db", "ordered": False},
     ]
     drawn = chart("Traffic", history, ["a", "unknown"], NOW, stories)

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from farmd.daemon.runtime.events import EventLog
-from farmd.metrics.totals import BOUNDS_MS, Durations, Memory, Totals
+from farmd.metrics.totals import BOUNDS_MS, MOVED_HERE, Durations, Memory, Totals
 from farmd.model.answers import EventData
 
 
@@ -115,3 +115,12 @@ def test_totals_go_on_where_the_log_has_forgotten(tmp_path: Path) -> None:
         memory.save(totals)
         log.close()
     assert memory.load().counts == {"view.started": total}
+
+
+def test_a_takeover_counts_when_it_serves_and_not_when_it_is_refused(tmp_path: Path) -> None:
+    memory = Memory(tmp_path / "totals.json")
+    memory.save(Totals().fold([event(1, "module.takes_over", module="db"), event(2, "module.refused", module="db")]))
+    assert MOVED_HERE not in memory.load().counts
+
+    served = [event(number, "module.share", module="db", serves=True) for number in (3, 4)]
+    assert memory.load().fold(served).counts[MOVED_HERE] == 1
