@@ -62,7 +62,7 @@ _SPECS = (
     _gauge(
         "farm_verdict_sources",
         (),
-        "The members with a quorum on whose statuses this node's verdict rests. Believe the node with the most.",
+        "How many members that have a quorum this node could ask for its verdict. Believe the node with the most.",
     ),
     _gauge("farm_problems", ("severity",), "Problems that this node reports."),
     _gauge(
@@ -118,7 +118,7 @@ _SPECS = (
     # This node's modules.
     _gauge("farm_module_serving", ("module",), "1 while this node has clients of a module."),
     _gauge("farm_module_standby", ("module",), "1 while this node is the standby of a module."),
-    _gauge("farm_module_restarts", ("module",), "Restarts because of failures that still count."),
+    _gauge("farm_module_restarts", ("module",), "Restarts after failures within loop_interval."),
     _gauge("farm_trial_passed", ("module",), "1 if a module last started on a clone of its replica here."),
     _gauge("farm_check_up", ("module", "resource"), "1 while a check says that everything is fine."),
     # This node's shared paths.

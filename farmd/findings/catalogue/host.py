@@ -23,7 +23,7 @@ PORT_REJECTS = PORT_CLOSED.variant(
 )
 MIRROR_PORT_CLOSED = error(
     "mirror-port-blocked",
-    "a resync of {module} may fail: {me} does not reach TCP port {port} of {peer}",
+    "the mirror of {module} cannot connect anew: {me} does not reach TCP port {port} of {peer}",
     "Open that port between the two servers: run `farmctl firewall --open` on both",
     action="firewall",
     runbook="firewall",

@@ -118,7 +118,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A standby is behind and does not catch up, or has not in ten minutes.
+          summary: A standby is behind, so it could not take over.
           description: 'The replica on {{ $labels.member }} is not in sync, or could not catch up (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}): {{ $labels.code }}. It may not take over if the primary fails. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
