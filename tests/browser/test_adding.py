@@ -41,7 +41,7 @@ def test_an_administrator_adds_a_module_on_all_servers_and_stops_it_on_one(farm:
     person.reads("is confirmed", seconds=60)
 
     person.go("/")
-    person.page.get_by_role("link", name="shop", exact=True).click(timeout=60_000)
+    person.page.get_by_role("link", name="shop", exact=True).first.click(timeout=60_000)
     person.reads("All 3 nodes serve", seconds=90)
     person.page.get_by_role("link", name="Stop on node2").click()
     person.page.get_by_role("button", name="Stop").click()
