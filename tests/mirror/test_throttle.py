@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A resync beside an application that writes. `bench.mirror.throttle` measures what the application gains."""
+"""A resync beside an application that writes."""
 
 from __future__ import annotations
 
