@@ -24,6 +24,7 @@ nav:
       - how-to/own-service.md
       - how-to/ocf-agents.md
       - how-to/single-instance.md
+      - how-to/follow-module.md
       - how-to/floating-vip.md
       - how-to/patroni-kubernetes.md
       - how-to/samba.md

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from farmd.findings.finding import Finding
+from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 
@@ -12,6 +13,8 @@ class Placement:
 
     cut_off: Finding | None = None
     """Why clients cannot reach this node, while they can reach another that is able to run the module."""
+    colocation: Colocation | None = None
+    """Set if the module follows the primary of another."""
 
     @property
     def wait_reason(self) -> WaitReason:

@@ -52,6 +52,11 @@ class Preference:
         self.priority = min(max(self._base + sum(shifts), 1), MAX_PRIORITY)
         self.is_sure = ResourceState.INIT not in states.values()
 
+    def step_aside(self) -> None:
+        """Make way without being asked."""
+        self.is_aside = True
+        self._succeeded_s = None
+
     def follow(self, now_s: float, seen: OwnerSeen) -> None:
         """Step aside if asked to, and come back when another node has taken over, or when none can."""
         if not seen.has_lease:

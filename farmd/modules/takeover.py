@@ -137,6 +137,8 @@ class PairSeen:
     """The other node would run it: farmd is there, and nobody stopped the module. True if that is not known."""
     is_cut_off: bool = False
     """Clients cannot reach this node, and can reach the other."""
+    follows: str = ""
+    """The module that this one follows, while that is primary on the other node."""
 
 
 class MirrorVerb(StrEnum):
@@ -321,7 +323,8 @@ class TakeoverMachine:
     def _as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         self._nobody_since_s = None
         self._note_sync(now_s, seen)
-        if not (seen.drained or seen.is_cut_off or seen.replica.is_full or not seen.wanted) or not seen.peer_in_view:
+        should_leave = seen.drained or seen.is_cut_off or seen.follows or seen.replica.is_full or not seen.wanted
+        if not (should_leave and seen.peer_in_view):
             self._went = False
         if seen.wanted and seen.replica.peer_cannot_serve:
             self._went = False  # The mirror has refused the swap. A drain goes on when the peer is fixed.
@@ -355,6 +358,8 @@ class TakeoverMachine:
             return "its server is drained"
         if seen.is_cut_off:
             return "clients cannot reach its server"
+        if seen.follows:
+            return f"it follows module {seen.follows}"
         return "its server's disk has no room left" if seen.replica.is_full else ""
 
     def _note_sync(self, now_s: float, seen: PairSeen) -> None:

@@ -82,3 +82,59 @@ def test_both_are_served_when_a_server_loses_its_power(crossed: Lab, tmp_path: P
 def test_an_application_comes_back_after_a_forced_unmount(crossed: Lab, tmp_path: Path) -> None:
     with asking(crossed, tmp_path, ASKS):
         must(crossed, "node1", "sh", "-c", "umount -f /srv/one 2>&1 | grep busy")
+
+
+_NOTES_ITS_START = "ExecStartPre=sh -c 'systemctl is-active one >>/root/starts; true'\n"
+_FOLLOW = """
+cp -r /etc/farmd/modules/two /root/
+mkdir /root/job
+printf 'mode = "light"\\nservices = ["job"]\\n' >/root/job/module.toml
+for name in two job; do
+    printf '\\n[[check]]\\nmodule = "one"\\n' >>/root/$name/module.toml
+    farmctl module add /root/$name --yes
+done
+"""
+
+
+def test_a_mirror_and_a_job_follow_the_primary_that_they_check(crossed, tmp_path):
+    """Last in this file: the modules stay together."""
+    lab = crossed
+
+    def wait_together(node):
+        def is_so():
+            units = lab.server(node).run(["systemctl", "is-active", "one", "two", "job"]).stdout.split()
+            return units == ["active"] * 3
+
+        Farm(lab).wait(f"all run on {node}", is_so, seconds=90)
+
+    def wait_ready():
+        for name in PORTS:
+            wait_in_sync(lab, name)
+
+    for node in PAIR:
+        units = lab.server(node).path("/etc/systemd/system")
+        (units / "job.service").write_text(f"[Service]\nExecStart=sleep infinity\n{_NOTES_ITS_START}")
+        for name, line in {"one": "ExecStartPre=sleep 2\n", "two": _NOTES_ITS_START}.items():
+            with (units / f"{name}.service").open("a") as unit:
+                unit.write(line)
+        must(lab, node, "sh", "-c", "systemctl daemon-reload && sync -f /etc")
+
+    with asking(lab, tmp_path, ASKS):
+        must(lab, "node1", "sh", "-ec", _FOLLOW)
+        wait_together("node1")
+        for name, (old, new) in {"one": PAIR, "two": PAIR[::-1]}.items():
+            wait_ready()
+            must(lab, old, "farmctl", "switchover", name)
+            wait_together(new)
+
+        must(lab, "node1", "farmctl", "module", "stop", "job")
+        apart = "module job runs on this node, but one, which it follows, runs on node1"
+        Farm(lab).wait("status says so", lambda: apart in str(lab.api("node2").status().data), seconds=60)
+        must(lab, "node1", "farmctl", "module", "start", "job")
+        wait_together("node1")
+
+        wait_ready()
+        lose_power(lab, "node1")
+        wait_together("node2")
+    starts = lab.server("node2").path("/root/starts").read_text().split()
+    assert starts == ["active", "active", "inactive", "active", "active"], "only the job that was apart started alone"

@@ -22,6 +22,7 @@ from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.daemon.modules.job_freezer import JobFreezer
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.services import StraySweep
 from farmd.daemon.modules.shares import own_group
 from farmd.daemon.policy.eligibility import MET, MODULE, Condition, ConditionState, unknown, unmet
@@ -32,6 +33,7 @@ from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
+from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.placement import Placement
@@ -84,6 +86,7 @@ class SingleInstance(Controller, Placement):
         self._has_job = bool(module.services or module.application_agents) or any(starts) or not module.floating
         self._eligibility = eligibility
         self._agents = agents
+        self._followed: PrimaryStandby | None = None
         self._owned_s = time.monotonic()
         """When the module last had an owner."""
         self._places = Whereabouts(module.vips if module.floating and config.filters else (), config.interfaces, None)
@@ -105,7 +108,12 @@ class SingleInstance(Controller, Placement):
     @property
     def wait_reason(self) -> WaitReason:
         """What keeps the module from running here."""
-        return WaitReason(self._owner.why)
+        return WaitReason(self._owner.why or (self.colocation.waits_for if self.colocation else ""))
+
+    def follow(self, name: str, followed: PrimaryStandby | None) -> None:
+        """Keep this module on the primary of the module `name`. `followed` is None if that is for other nodes."""
+        self.colocation = Colocation(self._supervisor.config.name, name)
+        self._followed = followed
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state on this node, as people know it."""
@@ -165,7 +173,7 @@ class SingleInstance(Controller, Placement):
         self._preference.weigh(self._supervisor.checks.for_rules())
         self._preference.follow(time.monotonic(), seen)
         self._owner.is_follower = bool(seen.owners) and self._supervisor.is_follower
-        allowed = self._owner.poll(time.monotonic(), seen, self._names)
+        allowed = self._colocate(is_chosen=self._owner.poll(time.monotonic(), seen, self._names))
         if allowed and not seen.allowed and self._before - {seen.me}:
             owners = [self._names[node] for node in sorted(self._before)]
             who = listed(owners)
@@ -177,7 +185,8 @@ class SingleInstance(Controller, Placement):
         will = self._supervisor.last_will()
         self._leave_will(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
-        self._owner.is_last_resort = (self._yields_to_fitter() or self._is_cut_off()) and not machine.waits_for
+        makes_way = self._yields_to_fitter() or self._is_cut_off() or self._lacks_followed()
+        self._owner.is_last_resort = makes_way and not machine.waits_for
         condition = self._condition()
         able = condition.state is not ConditionState.UNMET
         if not able and seen.me in seen.drained - seen.able:  # Maintenance is no failure, and earns no hold-down.
@@ -193,10 +202,27 @@ class SingleInstance(Controller, Placement):
             serves, weight = bool(self._supervisor.serving) or keeps, self._preference.weight(seen)
             self._gives_up = not serves
             await own_group(self._engine, self._config, report, self._group, serves, weight)
-        await self._fail_back(report)
+        if self.colocation is None:
+            await self._fail_back(report)
         if state := self._hook_state(report):
             self._hooks.enter(state, self._preference.priority)
         await self._strays.poll(is_forbidden=self._owner.is_elsewhere, but=self._others)
+
+    def _colocate(self, *, is_chosen: bool) -> bool:
+        """Step aside for the primary of the followed module. Returns whether the application may run here."""
+        if self.colocation is None or self._followed is None:
+            return is_chosen
+        runs = self._supervisor.machine.runs
+        self.colocation.poll(time.monotonic(), self._followed.as_followed(), is_chosen=is_chosen, runs=runs)
+        if not self._preference.is_aside and self.colocation.goes_to in map(self._names.get, self._seen.able):
+            self._preference.step_aside()
+            cause = f"it follows module {self.colocation.followed}"
+            self._emit_about(ModuleEventType.HANDS_OVER, f"goes to {self.colocation.goes_to}: {cause}", cause)
+        return is_chosen and not self.colocation.waits_for
+
+    def _lacks_followed(self) -> bool:
+        """Return whether this node makes way because the followed module can never run here."""
+        return bool(self.colocation and self._followed is None and self._seen.able - {self._seen.me})
 
     def _condition(self) -> Condition:
         """Return whether this node could run the module, wherever it runs now."""

@@ -69,6 +69,7 @@ from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
 from farmd.modules.check_now import check_now
+from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
 from farmd.modules.placement import Placement
@@ -163,6 +164,7 @@ class ModuleManager(Controller):
             for module in config.modules
             if config.me.role is Role.NODE and module.is_on(config.me.name)
         }
+        self._link_followers()
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
         for light in (module for module in config.modules if module.priorities):
             pairs[light.name] = tuple(node.name for node in config.nodes if light.is_on(node.name))
@@ -212,6 +214,15 @@ class ModuleManager(Controller):
         if name not in self._early and any(group.name == name for group in config.groups):
             return AllNodes(config, supervisor, self._engine, eligibility, weights)
         return Placement()
+
+    def _link_followers(self) -> None:
+        for supervisor in self._supervisors.values():
+            placement = supervisor.placement
+            name = followed_by(supervisor.config, self._config.modules)
+            if name and isinstance(placement, PrimaryStandby | SingleInstance):
+                placement.follow(name, self._pairs.get(name))
+                if name in self._supervisors:
+                    self._supervisors[name].subscribe(placement.wake)
 
     @property
     def supervisors(self) -> Mapping[str, ModuleSupervisor]:
@@ -367,6 +378,8 @@ class ModuleManager(Controller):
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
         findings += [one for agents in self._agents.values() for one in agents.findings]
         for name, supervisor in self._supervisors.items():
+            if (colocation := supervisor.placement.colocation) and colocation.finding:
+                findings.append(colocation.finding)
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
         return ControllerStatus(await self._completed(modules), findings=findings)

@@ -69,6 +69,7 @@ from farmd.model.agent_status import AgentStatus
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
 from farmd.model.unavailability import Unavailability
+from farmd.modules.colocation import Colocation, FollowedSeen, followed_by
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.placement import Placement
@@ -142,7 +143,8 @@ class PrimaryStandby(Controller, Placement):
             manual=None
             if pair.by_itself
             else WaitReason(_MANUAL.format(peer=self._peer.name), f"Run {promote_command(mirror.name)} on this server"),
-            peer_is_default=pair.default_primary == self._peer.name,
+            peer_is_default=pair.default_primary == self._peer.name
+            and not followed_by(supervisor.config, config.modules),
             only_person=without_register(self._peer.name, mirror),
             is_fenced=config.filters,
         )
@@ -167,6 +169,8 @@ class PrimaryStandby(Controller, Placement):
             lambda: self.change.not_yet_mirrored,
         )
         self._alone_since_s = time.monotonic()
+        self._followed: PrimaryStandby | None = None
+        self._followers: list[PrimaryStandby] = []
         self._unanswered_requests = 0
         self._peer_said = Unavailability.NONE
         self._led_s: float | None = None
@@ -185,7 +189,28 @@ class PrimaryStandby(Controller, Placement):
     @property
     def wait_reason(self) -> WaitReason:
         """What keeps the module from running here."""
+        if self.colocation and self.colocation.waits_for:
+            return WaitReason(self.colocation.waits_for)
         return self._machine.wait_reason
+
+    def follow(self, name: str, followed: PrimaryStandby | None) -> None:
+        """Keep this module on the primary of the module `name`. `followed` is None if that is for other nodes."""
+        if followed is not None:
+            self.colocation = Colocation(self._supervisor.config.name, name)
+            self._followed = followed
+            followed._followers.append(self)
+
+    def as_followed(self) -> FollowedSeen:
+        """Return where this module is, for those that follow it."""
+        return FollowedSeen(self._supervisor.machine.runs, self.is_serving, self.peer if self.is_standby() else "")
+
+    def _moves_with(self) -> PrimaryStandby | None:
+        """Return the followed module, if both are primary here and this one would follow its switchover."""
+        followed = self._followed
+        pair = self._supervisor.config.pair
+        if followed is None or pair is None or not pair.by_itself or followed.peer != self.peer:
+            return None
+        return followed if followed.is_primary and self.is_primary and self._seen.wanted else None
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state on this node, as people know it."""
@@ -311,7 +336,25 @@ class PrimaryStandby(Controller, Placement):
         return False
 
     async def swap(self) -> None:
-        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it."""
+        """Begin to hand the module over to the other node. Raises Refused if that node is not ready for it.
+
+        Modules that follow each other move together, whichever of them was named.
+        """
+        is_planned = self._seen.in_view and self._seen.peer_in_view  # Else the peer asks for each module by itself.
+        if is_planned and (followed := self._moves_with()):
+            await followed.swap()
+            return
+        await asyncio.gather(*(one._check_swap() for one in (self._with_followers() if is_planned else [self])))
+        self._shall_leave = True
+        self.wake()
+
+    def _with_followers(self) -> Iterator[PrimaryStandby]:
+        yield self
+        for follower in self._followers:
+            if follower._moves_with():
+                yield from follower._with_followers()
+
+    async def _check_swap(self) -> None:
         replica = self._replica_of(await self._mirrors.status(self._mirror.name))
         module, peer = self._supervisor.config.name, self._peer.name
         if replica.role is not ReplicaRole.PRIMARY:
@@ -330,12 +373,10 @@ class PrimaryStandby(Controller, Placement):
             )
             for found in await self.footprint.errors():
                 raise STANDBY_LACKS_FILES.error(action=f"switchover of {module}", cause=found.text, remedy=found.remedy)
-        self._shall_leave = True
-        self.wake()
 
     def hand_over(self) -> bool:
         """A failover rule wants the other node to be primary. Returns whether the handover has begun."""
-        if can := self.can_move:
+        if can := self.can_move and not self._moves_with():  # A follower would come straight back.
             self._machine.hand_over()
             self.wake()
         return can
@@ -363,7 +404,8 @@ class PrimaryStandby(Controller, Placement):
             match command:
                 case AllowApplication(allowed, at_once):
                     is_updated = self.update.manager_pid and not self._supervisor.machine.runs
-                    is_held = is_updated or self.change.holds_application
+                    is_early = self.colocation and self.colocation.waits_for
+                    is_held = is_updated or is_early or self.change.holds_application
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
                 case ReportPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
@@ -460,8 +502,16 @@ class PrimaryStandby(Controller, Placement):
             self._led_s = time.monotonic()
         peer_wanted = peer_wanted and not replica.runs_there
         seen = PairSeen(replica, in_view, peer_in_view, machine.wanted, machine.runs, *drains, peer_wanted)
-        self._seen = replace(seen, is_cut_off=self.cut_off is not None)
+        self._seen = replace(seen, is_cut_off=self.cut_off is not None, follows=self._follows_to_peer(seen))
         return self._seen
+
+    def _follows_to_peer(self, seen: PairSeen) -> str:
+        """Return the name of the followed module, if this one should go to the other node for it."""
+        if self.colocation is None or self._followed is None:
+            return ""
+        is_chosen = seen.replica.role is ReplicaRole.PRIMARY and seen.wanted
+        self.colocation.poll(time.monotonic(), self._followed.as_followed(), is_chosen=is_chosen, runs=seen.runs)
+        return self.colocation.followed if self.colocation.goes_to == self.peer else ""
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
         """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
