@@ -116,3 +116,7 @@ class AgentStatus(TypedDict, total=False):
     cover_trouble: str
     outside: list[str]
     is_module_stopped: bool
+    promotion_refused: str
+    """The code of the last refusal that `--accept` could overrule, while the replica is as it was then."""
+    restoring: bool
+    """A backup is being restored, so the module's application must not start here."""

@@ -176,6 +176,7 @@ class PrimaryStandby(Controller, Placement):
         self._led_s: float | None = None
         """When this farmd last saw a primary, on either node."""
         self._has_said_packing = False
+        self._is_restoring = False
         self.peer_has_clients = False
         """At the last poll, the view gave the module's clients to the other node."""
         self._peer_is_first = False
@@ -405,7 +406,7 @@ class PrimaryStandby(Controller, Placement):
                 case AllowApplication(allowed, at_once):
                     is_updated = self.update.manager_pid and not self._supervisor.machine.runs
                     is_early = self.colocation and self.colocation.waits_for
-                    is_held = is_updated or is_early or self.change.holds_application
+                    is_held = is_updated or is_early or self.change.holds_application or self._is_restoring
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
                 case ReportPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
@@ -540,6 +541,7 @@ class PrimaryStandby(Controller, Placement):
     async def _tend_mirror(self) -> ReplicaSeen:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the replica's state."""
         status = await self._mirrors.status(self._mirror.name)
+        self._is_restoring = bool(status.get("restoring"))
         if await self.change.tend(status):
             self.wake()
             return ReplicaSeen(ReplicaRole.AWAY, wait_reason=_STARTS)
