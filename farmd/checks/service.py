@@ -11,6 +11,7 @@ from farmd.host import processes, systemd
 
 _ANSWER_S = 3.0
 """How long a poll waits for systemd while the main process lives. Shorter than the check's own timeout."""
+_STATUS_S = 5.0
 
 
 class ServiceCheck(ModuleProbe):
@@ -19,6 +20,8 @@ class ServiceCheck(ModuleProbe):
     def __init__(self, unit: str) -> None:
         self._unit = unit
         self._pid = 0
+        self._daemons: tuple[int, ...] = ()
+        self._last_good: systemd.UnitState | None = None
 
     async def poll(self) -> str:
         """The main process, if the unit is active."""
@@ -35,6 +38,7 @@ class ServiceCheck(ModuleProbe):
                 raise CheckNotRun(f"systemd does not say whether {self._unit} runs") from error
             raise
         self._pid = unit.main_pid
+        self._daemons = unit.daemons
         changes = unit.active in ("activating", "deactivating") and unit.sub != "auto-restart"
         if changes or (unit.has_job and not unit.runs):
             raise ComingBack(f"{self._unit} is {unit.active}")
@@ -42,8 +46,28 @@ class ServiceCheck(ModuleProbe):
             raise ComingBack(f"the main process of {self._unit} has ended")  # systemd does not know it yet.
         if not unit.runs:
             raise CheckFailed(f"{self._unit} {unit.why_not_running}")
+        await self._check_daemons(unit)
+        self._last_good = unit
         return f"{self._unit} runs{f' as process {unit.main_pid}' if unit.main_pid else ''}"
 
+    async def _check_daemons(self, unit: systemd.UnitState) -> None:
+        """Raises CheckFailed if the unit is active although its daemon has died, as one from an init script is."""
+        last = self._last_good
+        before = last.daemons if last and last.invocation == unit.invocation else ()
+        if before and not unit.main_pid and unit.active == "active":
+            failure = CheckFailed if unit.sub == "exited" else ComingBack  # It may be the begin of a restart.
+            raise failure(f"all processes of {self._unit} have ended")
+        is_whole = unit.main_pid and set(before) <= set(unit.daemons)
+        if is_whole or unit.active != "active" or not (script := systemd.init_script(self._unit)):
+            return
+        # Only the script knows whether it needs the process that has ended, or any process in this unit.
+        try:
+            is_dead = await systemd.init_script_says_dead(script, _STATUS_S)
+        except (FarmError, OSError) as error:
+            raise CheckNotRun(f"`{script} status` gives no answer") from error
+        if is_dead:
+            raise CheckFailed(f"`{script} status` says that it does not run")
+
     async def changed(self) -> None:
-        """Returns when the main process ends."""
-        await processes.any_end([self._pid] if self._pid else [])
+        """Returns when the main process ends, or another daemon of the unit."""
+        await processes.any_end(self._daemons or ([self._pid] if self._pid else []))

@@ -5,6 +5,8 @@
     python -m farmd.host.datafolders linked PATH...       these folders, and those to which links in them lead
     python -m farmd.host.datafolders outside PATH...      where any links lead out of them: to data, and to nothing
     python -m farmd.host.datafolders make PATH...         where these folders are here, and which are mount points
+    python -m farmd.host.datafolders parents PATH...      the owners and modes of the folders above them
+    python -m farmd.host.datafolders like PARENTS PATH... makes the missing folders above them, as in such an answer
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
@@ -38,6 +40,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.files.links import may_lead, open_folder, read_link, real_path
 from farmd.base.files.mount_table import MountTable
 from farmd.base.files.owners import give_to_local_owners, owners_of
+from farmd.base.files.parents import describe_parents, make_parents
 from farmd.base.files.walk import names_below
 from farmd.base.lack import may_be_gone
 from farmd.base.phrases import in_bytes
@@ -48,6 +51,8 @@ from farmd.host.cgroups import group_of, mount, processes_in
 _CONTAINERS = ("/var/lib/containers", "/var/lib/docker", "/var/lib/rancher/k3s/agent")
 _NO_DATA = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/tmp", *_CONTAINERS)
 """Files below these folders are recreated, or are the same on each server."""
+_PROGRAMS = ("/usr/bin", "/usr/lib", "/usr/lib64", "/usr/libexec", "/usr/sbin", "/usr/share")
+_MEMORY = ("devtmpfs", "hugetlbfs", "ramfs", "tmpfs")
 _NETWORK = ("ceph", "cifs", "fuse.glusterfs", "gfs2", "nfs", "nfs4", "ocfs2", "smb3")
 SHARED = ("/", "/etc", "/home", "/mnt", "/opt", "/root", "/srv", "/var", "/var/lib", "/var/log")
 """Folders that belong to no single service."""
@@ -72,19 +77,26 @@ async def works_elsewhere(pid: int, folder: str) -> str:
 def find(pid: int, usual: Iterable[str]) -> list[str]:
     """Where the main process works, where links in there lead, and where its service has files open for writing.
 
-    `usual` are places where such a service often works. Empty if the process works in no folder of its own.
+    `usual` are places where such a service often works. Empty if the process works in no folder that may hold its data.
     """
     works_in = os.readlink(f"/proc/{pid}/cwd")
-    if works_in == "/":
+    no_data = {*_NO_DATA, *_PROGRAMS} - {"/usr"}  # What is built from source works in /usr/local.
+    if works_in in SHARED or is_in_memory(works_in) or any(map(Path(works_in).is_relative_to, no_data)):
         return []
     said = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
     names = [word[word.find("/") :] for word in said if "/" in word]
     place = next((name for name in (*names, *usual) if os.path.realpath(name) == works_in), works_in)
     found = linked([place.rstrip("/")])
     for folder in sorted({os.path.dirname(path) for path in open_for_writing(_processes(pid))}):
-        if folder not in SHARED and _is_new(folder, found):
+        if folder not in SHARED and _is_new(folder, found) and not is_in_memory(folder):
             found.append(folder)
     return found
+
+
+def is_in_memory(folder: str) -> bool:
+    """Whether `folder` is on a file system that no reboot outlasts."""
+    table = MountTable(Path("/proc/1"))  # farmd's own sandbox hides /home behind such a one.
+    return any(each.mount.kind in _MEMORY for each in table.way_to(Path(os.path.realpath(folder)))[-1:])
 
 
 def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
@@ -93,7 +105,9 @@ def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
     for folder in folders:
         for link in _links(folder):
             target = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
-            if _is_new(target, found) and (not trusted_only or _is_trusted(Path(link), Path(target))):
+            if not _is_new(target, found):
+                continue
+            if not trusted_only or (_is_trusted(Path(link), Path(target)) and not is_in_memory(target)):
                 found.append(target)
     return found
 
@@ -228,6 +242,8 @@ def main() -> None:
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
     verbs["outside"] = outside
+    verbs["parents"] = describe_parents
+    verbs["like"] = lambda said: make_parents(said[1:], json.loads(said[0]))
     verbs["owners"] = lambda said: owners_of(said[1:], said[0].split(","))
     verbs["give"] = lambda said: give(said[0], said[1:])
     verbs["holds"] = lambda said: holds(said[0], int(said[1]))

@@ -25,23 +25,23 @@ async def packages_of(units: Iterable[str], directories: Iterable[str]) -> set[s
     """
     if not shutil.which("dpkg-query"):
         return set()
-    found = await _owners(directories)
+    found = await owners(directories)
     for unit in units:
-        if owners := await _owners([await systemd.properties(unit, "FragmentPath")]) - {"farmd"}:
+        if packages := await owners([await systemd.source_file(unit)]) - {"farmd"}:
             programs = [one for one in await systemd.programs(unit) if os.path.basename(one) not in _SHELLS]
-            found |= owners | await _owners(programs)
+            found |= packages | await owners(programs)
     return found
 
 
-async def _owners(paths: Iterable[str]) -> set[str]:
-    """dpkg knows a file by the name in its package, which may be /lib/x or /usr/lib/x."""
+async def owners(paths: Iterable[str]) -> set[str]:
+    """The packages that have these paths. dpkg knows a file by the name in its package: /lib/x or /usr/lib/x."""
     names = {name for path in paths if path for name in (path, f"/usr{path}", path.removeprefix("/usr"))}
     if not names:
         return set()
     patterns = [re.sub(r"[][*?\\]", r"\\\g<0>", name) for name in sorted(names)]
     lines = (await command.run(["dpkg-query", "--search", "--", *patterns], _STEP)).output.splitlines()
-    owners = (one for line in lines for one in line.partition(": ")[0].split(", "))
-    return {one.partition(":")[0] for one in owners if " " not in one}  # Blanks are in the lines about diversions.
+    packages = (one for line in lines for one in line.partition(": ")[0].split(", "))
+    return {one.partition(":")[0] for one in packages if " " not in one}  # Blanks are in the lines about diversions.
 
 
 async def _field(packages: Collection[str], field: str) -> dict[str, str]:

@@ -92,6 +92,24 @@ def detached_from(leader: int, pids: Sequence[int]) -> set[int]:
     return stats.keys() - tied
 
 
+def ancestors_among(pids: Sequence[int]) -> list[int]:
+    """Those of `pids` that live and whose parent is not one of them, the oldest first."""
+    found = []
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            stat = _stat(pid)
+            if stat.state not in "ZX" and stat.parent not in pids:
+                found.append((stat.start_ticks, pid))
+    return [pid for _, pid in sorted(found)]
+
+
+def user_of(pid: int) -> int:
+    """The effective user id of a process; 0 also if there is none."""
+    with suppress(OSError):
+        return os.stat(f"/proc/{pid}").st_uid
+    return 0
+
+
 def up_since_ms() -> int:
     """When process 1 of this server was started: UTC in milliseconds since 1970."""
     ago_s = time.clock_gettime(time.CLOCK_BOOTTIME) - _stat(1).start_ticks / os.sysconf("SC_CLK_TCK")

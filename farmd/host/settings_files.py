@@ -8,17 +8,20 @@ prints the digests as JSON. It is a program of its own because farmd may not rea
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import os
 import re
 import sys
 from collections.abc import Iterable, Iterator
-from glob import glob
+from dataclasses import asdict, replace
+from glob import escape, glob
 from itertools import islice
 from pathlib import Path
 
 from farmd.base.lack import may_be_gone
+from farmd.host import package_files, systemd, writes
 from farmd.host.writes import WriteScope, matches
 
 _ETC = Path("/etc")
@@ -41,6 +44,25 @@ def own_folder(unit: str) -> str:
 def named_in(text: str) -> list[str]:
     """The paths below /etc in a unit's properties."""
     return _IN_ETC.findall(text)
+
+
+def of_init_script(unit: str) -> list[str]:
+    """The unit's init script, and the file with its variables, which an installation script may have written."""
+    if not (script := systemd.init_script(unit)):
+        return []
+    variables = (_ETC / folder / Path(script).name for folder in ("default", "sysconfig"))
+    return [script, *(str(file) for file in variables if file.exists())]
+
+
+async def ask_packaged(scope: WriteScope, units: Iterable[str]) -> dict[str, str]:
+    """The `digests` of the settings that come with the units' packages and init scripts. Raises as `writes.ask`."""
+    found: dict[str, str] = {}
+    for unit in units:
+        package = await package_files.of_unit(unit)
+        if places := [*package.settings, *await asyncio.to_thread(of_init_script, unit)]:
+            own = replace(scope, local=[*scope.local, *map(escape, package.foreign)])
+            found |= await writes.ask(__name__, json.dumps(asdict(own)), *map(escape, places))
+    return found
 
 
 def digests(scope: WriteScope, patterns: Iterable[str]) -> dict[str, str]:

@@ -24,7 +24,7 @@ from farmd.findings.catalogue.system import (
     UNIT_FAILED,
     UNITS_NOT_ENABLED,
 )
-from farmd.host import command
+from farmd.host import cgroups, command, processes
 
 _BEGUN, _ACTIVE = "InactiveExitTimestampMonotonic", "ActiveEnterTimestampMonotonic"
 _SHOWN = (
@@ -39,6 +39,12 @@ _CALL_S = 30.0
 _TOO_OFTEN = "start-limit-hit"
 _RUNTIME = Path("/run/systemd/system")
 _LOADED = Path("/run/systemd/systemd-units-load")
+_FROM_INIT_SCRIPTS = Path("/run/systemd/generator.late")
+"""Where systemd-sysv-generator writes its units."""
+_HAS_STATUS = re.compile(r"""(?m)^[\w\t |("'-]*\bstatus\b[\w |"'-]*\)|/init-d-script""")
+"""A `case` label for the action `status`, or Debian's interpreter, which has one."""
+_NOT_RUNNING = ("1", "2", "3")
+"""The exit statuses of that action for a dead or stopped service, by the LSB."""
 _ASK_AGAIN_S = 0.1
 PRIVATE_STATE = Path("/var/lib/private")
 _NAMES_A_CAUSE = re.compile(
@@ -67,6 +73,7 @@ class UnitState:
     active: str
     sub: str
     main_pid: int
+    """If systemd knows none, the oldest of `daemons`."""
     result: str
     exit_code: int
     """CLD_EXITED, CLD_KILLED or CLD_DUMPED; 0 while it runs or if it never did."""
@@ -87,6 +94,8 @@ class UnitState:
     exec_start: str = ""
     state_directories: tuple[str, ...] = ()
     """Where systemd keeps the unit's data. With DynamicUser=, the unit knows them by links in /var/lib."""
+    daemons: tuple[int, ...] = ()
+    """What a forking unit has left running, without their children. Only if systemd knows no main process."""
 
     @property
     def runs(self) -> bool:
@@ -167,16 +176,22 @@ async def show(unit: str) -> UnitState:
     values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     start_us = max(0, _number(values.get(_ACTIVE)) - _number(values.get(_BEGUN)))
     state = PRIVATE_STATE if values.get("DynamicUser") == "yes" else PRIVATE_STATE.parent
+    main_pid = _number(values.get("MainPID"))
+    cgroup = values.get("ControlGroup", "")
+    daemons: list[int] = []
+    if cgroup and not main_pid and values.get("Type") == "forking" and values.get("ActiveState") == "active":
+        daemons = processes.ancestors_among(cgroups.processes_in(cgroups.mount() / cgroup.strip("/")))
     return UnitState(
+        daemons=tuple(daemons),
         state_directories=tuple(str(state / name) for name in values.get("StateDirectory", "").split()),
         load=values.get("LoadState", ""),
         active=values.get("ActiveState", "unknown"),
         sub=values.get("SubState", ""),
-        main_pid=_number(values.get("MainPID")),
+        main_pid=daemons[0] if daemons else main_pid,
         result=values.get("Result", "success"),
         exit_code=_number(values.get("ExecMainCode")),
         exit_status=_number(values.get("ExecMainStatus")),
-        cgroup=values.get("ControlGroup", ""),
+        cgroup=cgroup,
         has_job=_number(values.get("Job")) > 0,
         invocation=values.get("InvocationID", ""),
         used_ns=_number(values.get("CPUUsageNSec")),
@@ -184,6 +199,33 @@ async def show(unit: str) -> UnitState:
         user=values.get("User", ""),
         exec_start=values.get("ExecStart", ""),
     )
+
+
+def init_script(unit: str) -> str:
+    """The init script from which systemd has made `unit`, or "".
+
+    Such a unit stays active when its daemon has died, and its stop ends only what the script ends.
+    """
+    with suppress(FileNotFoundError):
+        text = (_FROM_INIT_SCRIPTS / f"{unit.removesuffix('.service')}.service").read_text(errors="replace")
+        if found := re.search(r"(?m)^SourcePath=(.*/init\.d/.*)$", text):
+            return found[1]
+    return ""
+
+
+async def init_script_says_dead(script: str, timeout_s: float) -> bool:
+    """Whether the script's action `status` finds no service. False if it has none. Raises FarmError, OSError."""
+    if not _HAS_STATUS.search(await asyncio.to_thread(Path(script).read_text, errors="replace")):
+        return False
+    # Without the variable, the script would ask systemd.
+    argv = ["sh", "-c", 'SYSTEMCTL_SKIP_REDIRECT=1 "$0" status >/dev/null; echo $?', script]
+    end = await run_unconfined(argv, "farmd asks an init script for its status", timeout_s=timeout_s)
+    return end.output.strip() in _NOT_RUNNING
+
+
+async def source_file(unit: str) -> str:
+    """The unit's file or init script; "" if it is not installed. Raises KernelError."""
+    return init_script(unit) or await properties(unit, "FragmentPath")
 
 
 def reload_mark() -> int:
@@ -208,6 +250,8 @@ async def has_reloaded(mark: int, within_s: float) -> bool:
 async def starter_at_boot(unit: str) -> str:
     """What to disable, so that `unit` does not start at boot: itself, or a service that wants it; "" if nothing."""
     wanting = (await properties(unit, "WantedBy")).split()
+    if init_script(unit) and any(one.endswith(".target") for one in wanting):  # Its state is always "generated".
+        return unit.removesuffix(".service")
     for name in (unit, *(one for one in wanting if one.endswith(".service"))):
         if await properties(name, "UnitFileState") == "enabled":
             return name.removesuffix(".service")
@@ -337,6 +381,8 @@ async def stop(unit: str, timeout_s: float) -> None:
 async def kill(unit: str) -> None:
     """End all processes of a unit now."""
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)
+    if init_script(unit):  # It would stay active, and the next start would do nothing.
+        await _systemctl("stop", "--no-block", "--", unit, checked=False)
 
 
 async def _job(verb: str, unit: str, timeout_s: float | None) -> None:

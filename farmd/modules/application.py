@@ -95,17 +95,12 @@ class ApplicationRunner:
 
     async def prepare(self) -> None:
         """Give the services their settings. Raises FarmError."""
-        settings = self._config.unit_settings
-        if self._config.mode is not ModuleMode.MIRROR:
-            for unit, its in settings.items():
-                await systemd.override(unit, its)
-            return
-        for unit in self._config.units:
-            # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
-            # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
-            its = {"Restart": "no", **settings.get(unit, {})}
+        after = ""
+        if self._config.mode is ModuleMode.MIRROR:
             # At a shutdown the service needs its files to the end, and the lease to say goodbye to its clients.
-            await systemd.override(unit, its, f"farm-mirror@{self._config.name}.service farm-engine.service")
+            after = f"farm-mirror@{self._config.name}.service farm-engine.service"
+        for unit, settings in _overrides(self._config).items():
+            await systemd.override(unit, settings, after)
 
     async def start_services(self) -> None:
         """Start the module's services that do not run yet. If a service does not start, its check reports that."""
@@ -215,9 +210,22 @@ def _is_start(call: ScriptCall, row: Transition) -> bool:
     return row.target in RUNNING and call.name.startswith(("start_", "transition"))
 
 
+def _overrides(config: ModuleConfig) -> dict[str, dict[str, str]]:
+    """What farmd adds to the [Service] section of each unit. The module's own settings win."""
+    if config.mode is ModuleMode.MIRROR:
+        # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
+        # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
+        found = {unit: {"Restart": "no"} for unit in config.units}
+    else:
+        found = {unit: {} for unit in config.unit_settings}
+    for unit in filter(systemd.init_script, config.services):
+        # Many scripts only send a signal, and none at all if the PID file is gone.
+        found.setdefault(unit, {})["KillMode"] = "control-group"
+    return {unit: {**ours, **config.unit_settings.get(unit, {})} for unit, ours in found.items()}
+
+
 def _with_settings(config: ModuleConfig) -> set[str]:
-    units = config.units if config.mode is ModuleMode.MIRROR else config.unit_settings
-    return {unit.removesuffix(".service") for unit in units}
+    return {unit.removesuffix(".service") for unit in _overrides(config)}
 
 
 async def _stop_while_busy(unit: str, timeout_s: float) -> None:

@@ -21,7 +21,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from farmd.base.errors import FarmError
+from farmd.base.files.owners import user_id
+from farmd.base.phrases import listed
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
@@ -30,6 +31,7 @@ from farmd.config.mirror.reader import overlap
 from farmd.config.module.values import MIRROR_PORT, ModuleMode
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.files import (
+    DATA_NOT_CERTAIN,
     DATA_NOT_FOUND,
     IMAGE_MISSING,
     IMAGE_WITHOUT_MIRROR,
@@ -42,11 +44,12 @@ from farmd.findings.catalogue.files import (
     UNIT_NOT_INSTALLED,
     UNIT_NOT_RUNNING,
 )
-from farmd.host import datafolders, settings_files, systemd, writes
+from farmd.host import datafolders, package_files, processes, settings_files, systemd
 from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import listeners
 from farmd.model.module_options import ReadyOptions
 from farmd.model.rules import Address, Protocol, at_port
+from farmd.modules import discovery
 
 _FOLDER = Path(__file__).parent / "ready"
 _POLL_S = 2.0
@@ -160,6 +163,11 @@ def entries_for(unit: str) -> list[ReadyModule]:
     return [entry for entry in entries() if _fits(entry, unit)]
 
 
+def without_template(units: Sequence[str]) -> list[str]:
+    """Those of `units` whose data and settings no entry knows."""
+    return [unit for unit in units if all(entry.mode != ModuleMode.MIRROR for entry in entries_for(unit))]
+
+
 def _fits(entry: ReadyModule, unit: str) -> bool:
     return any(fnmatch(unit, pattern) for pattern in entry.units)
 
@@ -248,25 +256,21 @@ async def plan(
     checks = [_spoken(vip, one, entry.speaks) if entry.speaks else await _check(vip, one, notes) for one in checked]
     if "80/tcp" in checked:  # A check is named after its URL without the scheme.
         checks = [f'{one}\nname = "https"' if re.fullmatch(_USUAL_HTTPS, one) else one for one in checks]
+    if unchecked := [one for one in ports if one not in checked and one.replace("/udp", "/tcp") not in checked]:
+        notes.append(
+            f"farmd could not find out how to check {listed(unchecked)}. To notice a hang there, add a check "
+            "with `farmctl module edit`"
+        )
     pair: list[str] = []
     directories: list[str] = []
     port = MIRROR_PORT
     if is_mirror:
-        given = await datafolders.ask("linked", *wanted.directories) if wanted.directories else []
-        # An entry that knows where data usually are always looks for them: --directory must not leave them out.
-        found = await _data(entry, unit, state) if entry.usual or not given else []
-        found, given = ([_behind_link(one, state) for one in some] for some in (found, given))
-        if not (data := _outermost([*found, *given, *state.state_directories])):
-            raise DATA_NOT_FOUND.error(unit=unit)
-        also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
-        directories = [*data, *also]
-        directories += _settings_to_mirror(entry, unit, state.user, directories, notes)
-        notes += await _other_files(entry, unit, state.cgroup, directories)
+        directories, works_in = await _directories(entry, unit, state, wanted.directories, notes)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(free_port) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
-        pair += [f"works_in = {json.dumps(found[0])}"] if found else []
-        again = f"when {data[0]} is copied into the image" if wanted.image else "some seconds later"
+        pair += [f"works_in = {json.dumps(works_in)}"] if works_in else []
+        again = f"when {directories[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
         notes += await _boot_notes(unit, me, wanted.other)
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
@@ -333,6 +337,30 @@ def _ports(
     return chosen
 
 
+async def _directories(
+    entry: ReadyModule, unit: str, state: systemd.UnitState, named: Sequence[str], notes: list[str]
+) -> tuple[list[str], str]:
+    """What to mirror, and the directory in which the unit must work, or "". Raises BadRequest if nothing is found."""
+    package = await package_files.of_unit(unit) if without_template([unit]) else package_files.PackageFiles()
+    packaged = [one for one in package.data if not datafolders.is_in_memory(one)]
+    given = await datafolders.ask("linked", *named) if named else []
+    # An entry that knows where data usually are always looks for them: --directory must not leave them out.
+    found = await _data(entry, unit, state) if entry.usual or not given else []
+    found, given = ([_behind_link(one, state) for one in some] for some in (found, given))
+    declared = [one for one in state.state_directories if not datafolders.is_in_memory(one)]
+    if not (data := discovery.outermost([*found, *given, *declared])):
+        written = await discovery.written_folders(state.cgroup, (), entry.local)
+        if hints := discovery.outermost([*packaged, *(written or ())]):
+            raise DATA_NOT_CERTAIN.error(unit=unit, folders=hints)
+        raise DATA_NOT_FOUND.error(unit=unit)
+    also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
+    directories = [*data, *also]
+    directories += await _settings_to_mirror(entry, unit, state, package.settings, directories, notes)
+    written = await discovery.written_folders(state.cgroup, directories, entry.local)
+    notes += discovery.data_notes(unit, directories, written, packaged)
+    return directories, found[0] if found else ""
+
+
 async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
     """The directories of the unit's data, if it shows them. Raises BadRequest if the unit does not run.
 
@@ -341,41 +369,31 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
     if not (state.main_pid or state.runs):
         raise UNIT_NOT_RUNNING.error(unit=unit)
     found: list[str] = []
-    if state.main_pid:  # A unit has none if a script starts its application and ends, as Oracle's does.
+    if state.main_pid:  # A unit has none if its script starts the application in a login session.
         found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
     return found
 
 
-def _settings_to_mirror(
-    entry: ReadyModule, unit: str, user: str, directories: Sequence[str], notes: list[str]
+async def _settings_to_mirror(
+    entry: ReadyModule,
+    unit: str,
+    state: systemd.UnitState,
+    packaged: Sequence[str],
+    directories: Sequence[str],
+    notes: list[str],
 ) -> list[str]:
-    """The unit's folder in /etc if its user owns that: such a service rewrites its settings, as Redis does."""
-    folder = "" if entry.settings_files else settings_files.own_folder(unit)
-    if not folder or any(overlap(one, folder) for one in directories):
+    """The folders with settings that the unit rewrites."""
+    if entry.settings_files:
         return []
-    with suppress(KeyError):  # The owner has no name.
-        if user not in ("", "root") and Path(folder).owner() == user:
-            notes.append(f"{folder} is mirrored too, because {unit} can change its own settings")
-            return [folder]
-    notes.append(f"{folder} is not mirrored, so keep it the same on both servers, or add --directory {folder}")
-    return []
-
-
-async def _other_files(entry: ReadyModule, unit: str, cgroup: str, directories: Sequence[str]) -> list[str]:
-    """A note for each other folder in which the unit has a file open for writing."""
-    scope = writes.WriteScope([cgroup], list(directories), [*entry.local, *writes.ALWAYS_LOCAL])
-    folders: set[str] = set()
-    with suppress(FarmError, TimeoutError):  # `status` will report them.
-        folders = {os.path.dirname(path) for path, _ in await writes.ask_open_files(scope)} if cgroup else set()
-    step = "If it needs those files after a failover, add --directory; else list them in the module's `local`"
-    return [f"{unit} also writes in {folder}, which is not mirrored. {step}" for folder in sorted(folders)]
-
-
-def _outermost(folders: Sequence[str]) -> list[str]:
-    """`folders` in their order, each once. A folder that lies in another one is replaced by that one."""
-    real = {one: Path(os.path.realpath(one)) for one in folders}
-    tops = sorted(real, key=lambda one: len(real[one].parts))
-    return list(dict.fromkeys(next(top for top in tops if real[one].is_relative_to(real[top])) for one in folders))
+    folder = settings_files.own_folder(unit)
+    places = [folder] if folder and not any(overlap(one, folder) for one in directories) else []
+    if without_template([unit]):
+        named = settings_files.named_in(await systemd.properties(unit, "EnvironmentFiles", "ExecStart"))
+        places += [*packaged, *settings_files.of_init_script(unit), *filter(os.path.isfile, named)]
+        if not places and not folder:
+            notes.append(f"farmd could not find out where {unit} has its settings. Keep them the same on both servers")
+    uid = user_id(state.user) or processes.user_of(state.main_pid)
+    return discovery.settings_to_mirror(unit, uid, places, directories, notes)
 
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:

@@ -24,9 +24,10 @@ from typing import Any
 from farmd.base.errors import BadRequest, FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.phrases import in_bytes, listed
-from farmd.config.mirror.reader import NEXT, NEXT_REFUSED, MirrorConfig, as_text, load
+from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, MirrorConfig, as_text, load
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.symlinks import with_real_paths
+from farmd.daemon.modules.owners import copy_parents
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.mirror_changes import (
@@ -170,6 +171,18 @@ class MirrorChange:
             self._is_primary, self._is_grown = not self._is_primary, False
         self._in_force = layout_of(status)
 
+    async def before_creation(self) -> None:
+        """Make the folders above the directories of a mirror that does not exist yet. Raises OSError."""
+        if not (self._mirrors.folder(self._name) / FILE).exists():
+            await self._copy_parents()
+
+    async def _copy_parents(self) -> None:
+        try:
+            await copy_parents(self._nodes, self._peer, [str(path) for path in self._wanted.paths])
+        except FarmError as error:  # The peer is away, or of release f4aa1ade.
+            text = f"gives root the missing folders above its directories. Compare them with those on {self._peer}"
+            self._emit("module.unfit", f"{text}, whose owners farmd could not copy: {error.cause}")
+
     def _end_command(self) -> None:
         self._is_commanded = False
         self._checkpoint.forget()
@@ -188,6 +201,8 @@ class MirrorChange:
         """Restart the agent with the new layout. After a failure it has the old one, and `_failure` says why."""
         folder, before = self._mirrors.folder(self._name), self._failure
         try:
+            if not as_primary:
+                await self._copy_parents()
             new = with_layout(load(folder), await with_real_paths(self._wanted))
             (folder / NEXT_REFUSED).unlink(missing_ok=True)
             # The application has ended: another process with open files there must not keep the module from serving.

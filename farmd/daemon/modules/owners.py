@@ -1,18 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the owners of a module's files who have another number on its standby: `user_ids` and `group_ids`."""
+"""Gives a module's files the same owners on both nodes.
+
+It finds the owners who have another number on the standby (`user_ids` and `group_ids`), and makes the folders above
+the mirrored directories as the other node has them.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TypedDict
 
 from farmd.base.errors import FarmError
 from farmd.base.files.owners import group_id, user_id
+from farmd.base.files.parents import FolderAccess
 from farmd.base.net.codec import to_json
 from farmd.base.phrases import listed
 from farmd.daemon.modules.requests import (
+    DirectoriesBody,
     OwnerNamesBody,
 )
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -20,6 +29,7 @@ from farmd.host import datafolders, systemd
 from farmd.model.mirror_change import OwnerIdsData
 
 _ASK_S = 5.0
+_PARENTS_S = 20.0
 
 Ids = dict[str, tuple[int, ...]]
 
@@ -33,6 +43,29 @@ class OwnerIds:
     notes: Sequence[str] = ()
     is_known: bool = True
     """False: the standby has not answered."""
+
+
+class ParentsData(TypedDict):
+    """kind DirectoryParents: the folders above some directories on the answering server, by path."""
+
+    parents: dict[str, FolderAccess]
+
+
+async def parents_here(directories: Sequence[str]) -> ParentsData:
+    """The owners and modes of the folders above `directories`. Raises FarmError."""
+    return ParentsData(parents=await datafolders.ask("parents", *directories))
+
+
+async def copy_parents(nodes: ClusterNodes, peer: str, directories: Sequence[str]) -> None:
+    """Make the missing folders above `directories` as `peer` has them. Raises FarmError.
+
+    The directories themselves get their owners and modes from the resync.
+    """
+    here = (await parents_here(directories))["parents"]
+    if lacking := [one for one in directories if os.path.dirname(one) not in here]:
+        body = to_json(DirectoriesBody("\n".join(lacking)))
+        there = await nodes.call(peer, "POST", "/v1/directory-parents", body, within_s=_PARENTS_S)
+        await datafolders.ask("like", json.dumps(there.data["parents"]), *lacking)
 
 
 async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
@@ -57,7 +90,9 @@ async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str
         body = to_json(OwnerNamesBody("\n".join(users), "\n".join(groups)))
         there = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
     except FarmError:  # It is away, or of release 80bd2e1d. As standby it reports a number that differs.
-        return OwnerIds(is_known=False)
+        names = listed(sorted({*users, *groups}))
+        note = f"farmd could not find out which ids {standby} has for {names}. If they differ, `farmctl status` says so"
+        return OwnerIds(notes=[note], is_known=False)
     return compared((users, groups), (there["users"], there["groups"]), standby)
 
 

@@ -157,8 +157,8 @@ class PrimaryStandby(Controller, Placement):
         """A person wants the other node to be primary, and the application has not written everything yet."""
         self._group = next((group.index for group in config.groups if group.name == supervisor.config.name), None)
         self._strays = StraySweep(supervisor)
-        self._starter = MirrorStarter(mirror, mirrors, supervisor, self._checkpoint, emit)
         self.change = MirrorChange(mirror, mirrors, supervisor, nodes, self._peer.name, emit, self.wake)
+        self._starter = MirrorStarter(mirror, mirrors, supervisor, self._checkpoint, self.change, emit)
         self.readiness = PairReadiness(
             supervisor.config,
             mirrors,
@@ -606,12 +606,14 @@ class MirrorStarter:
         mirrors: Mirrors,
         supervisor: ModuleSupervisor,
         checkpoint: ApplicationCheckpoint,
+        change: MirrorChange,
         emit: EmitWithCause,
     ) -> None:
         self.wait_reason = _STARTS
         """What the module waits for while its mirror does not run."""
         self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
         self._checkpoint, self._emit_about = checkpoint, emit
+        self._change = change
         self._due_s = 0.0
 
     def explains(self) -> bool:
@@ -624,6 +626,7 @@ class MirrorStarter:
             return
         self._due_s = time.monotonic() + _START_AGAIN_S
         try:
+            await self._change.before_creation()
             # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
             await self._mirrors.ensure(self._mirror)
             await self._disable_services()

@@ -225,7 +225,14 @@ UNIT_NOT_RUNNING = refusal(
     raises=BadRequest,
 )
 DATA_NOT_FOUND = refusal(
-    "data-not-found", "{unit}", "it does not say where its data are", "Add --directory PATH", raises=BadRequest
+    "data-not-found",
+    "{unit}",
+    "farmd could not find out where its data are",
+    "Look into its settings, and add --directory PATH for each directory that it needs after a failover",
+    raises=BadRequest,
+)
+DATA_NOT_CERTAIN = DATA_NOT_FOUND.variant(
+    text="farmd could not find out where all its data are. Its package and its open files point to {folders}"
 )
 LISTENS_ON_LOOPBACK = refusal(
     "listens-on-loopback",

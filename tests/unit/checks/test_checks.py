@@ -179,7 +179,7 @@ def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
     check = build(ModuleCheck(CheckKind.SERVICE, "x", "db"), CheckContext())
     silent = KernelError("systemd", "it does not answer", "Wait")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as main:
-        runs = Mock(main_pid=main.pid, active="active", has_job=False, runs=True)
+        runs = systemd.UnitState("loaded", "active", "running", main.pid, "success", 0, 0)
         monkeypatch.setattr(systemd, "show", AsyncMock(side_effect=[runs, silent, silent]))
         assert [asyncio.run(said(check)) for _ in range(2)] == [f"db runs as process {main.pid}"] * 2
     with pytest.raises(KernelError):

@@ -3,14 +3,17 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from farmd.base.files.parents import describe_parents, make_parents
 from farmd.host import datafolders
 
 SERVICE = """
@@ -70,3 +73,32 @@ def test_each_server_finds_a_directory_behind_its_own_link(disks: Path) -> None:
         (str(disks / "lib/new"), False),
     ]
     assert (disks / "lib/new").is_dir()
+
+
+def test_nothing_in_memory_is_taken_for_data(disks, monkeypatch):
+    monkeypatch.setattr(datafolders, "_processes", lambda pid: [str(pid)])
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as memory:
+        with subprocess.Popen(["cat"], cwd=memory, stdin=subprocess.PIPE) as process:
+            assert datafolders.find(process.pid, []) == []
+        (disks / "moved/db/sockets").symlink_to(memory)
+        (disks / "second/binlog.1").symlink_to(f"{memory}/written")
+        with service(disks) as pid:
+            assert sorted(datafolders.find(pid, [])) == [str(disks / one) for one in ("moved/db", "space", "wal/db")]
+
+
+@pytest.mark.root
+def test_missing_parents_get_the_owners_and_modes_of_the_other_server(tmp_path):
+    inner = tmp_path / "shop/v1"
+    inner.mkdir(parents=True)
+    shutil.chown(inner.parent, "daemon", 54321)
+    inner.parent.chmod(0o2750)
+    directories = [f"{inner}/data"]
+    before = describe_parents(directories)
+    there = describe_parents(directories)
+    there[str(inner.parent)]["uid"] = 777  # The name counts.
+    there[str(tmp_path)]["mode"] = 0o777  # What exists stays.
+    shutil.rmtree(inner.parent)
+
+    make_parents(directories, there)
+
+    assert describe_parents(directories) == before

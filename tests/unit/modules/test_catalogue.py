@@ -49,7 +49,7 @@ def test_what_it_writes_is_a_module(entry: catalogue.ReadyModule, monkeypatch: p
     monkeypatch.setattr(datafolders, "ask", ask)
     monkeypatch.setattr(systemd, "show", show)
     monkeypatch.setattr(systemd, "running", running)
-    monkeypatch.setattr(systemd, "starter_at_boot", AsyncMock(return_value=""))
+    monkeypatch.setattr(systemd, "properties", AsyncMock(return_value=""))
     is_mirror = entry.mode == "mirror"
     wanted = ReadyOptions(
         vip="192.0.2.100",

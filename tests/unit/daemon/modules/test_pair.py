@@ -485,7 +485,7 @@ async def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, i
         (tmp_path / "db" / WANTED).touch()
     launcher = AsyncMock(last_words=AsyncMock(return_value=reason), see_log=lambda _: "See the log")
     mirrors = Mirrors(tmp_path, launcher, MagicMock())
-    starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), tell)
+    starter = MirrorStarter(config, mirrors, keeper, AsyncMock(), AsyncMock(), tell)
     mirrors.subscribe("db", MirrorsModule(("node1", "node2"), explains=starter.explains))
 
     await mirrors._process("db").try_to_start()

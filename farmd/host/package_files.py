@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where a service has its settings and may have data, by its package's list of files. Asks dpkg and rpm."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import PurePath
+
+from farmd.host import command, dpkg, systemd
+
+_ETC = PurePath("/etc")
+_FILE_PER_SERVICE = ("default", "sysconfig", "pam.d", "security", "sasl2")
+"""Folders in /etc in which each service reads a file of its own."""
+_OF_THE_SYSTEM = (
+    *("*.d", "cron.*", "NetworkManager", "X11", "alternatives", "apt", "avahi", "dbus-1", "firewalld", "init"),
+    *("logcheck", "logwatch", "monit", "munin", "network", "networkd-dispatcher", "pki", "ppp", "resolvconf", "runit"),
+    *("selinux", "ssl", "sv", "systemd", "udev", "ufw", "xdg"),
+)
+"""Folders in /etc where packages leave files for other programs."""
+_DROP_INS = (".d", "-available")
+_DATA_ROOTS = ("/srv", "/var/lib", "/var/opt", "/var/spool")
+
+
+@dataclass(frozen=True, slots=True)
+class PackageFiles:
+    """What the packages of one unit bring. All is empty if no package brings the unit."""
+
+    packages: tuple[str, ...] = ()
+    settings: tuple[str, ...] = ()
+    """Files, and whole folders: people and installation scripts add files that no package lists."""
+    foreign: tuple[str, ...] = ()
+    """Files of other packages in those folders, such as the DHCP client's beside the server's."""
+    data: tuple[str, ...] = ()
+    """Folders that are meant for data. The service's settings may name others."""
+
+
+async def of_unit(unit: str) -> PackageFiles:
+    """Look up the package that brings the unit's file or init script. Raises FarmError."""
+    if source := await systemd.source_file(unit):
+        for program, ask in (("dpkg-query", _ask_dpkg), ("rpm", _ask_rpm)):
+            if shutil.which(program) and (found := await ask(source)):
+                return await asyncio.to_thread(classified, *found)
+    return PackageFiles()
+
+
+def classified(packages: Collection[str], paths: Collection[str], all_settings: Iterable[str]) -> PackageFiles:
+    """Sort the `paths` of `packages`. `all_settings` are the configuration files of every installed package."""
+    listed = set(map(PurePath, paths))
+    # rpm does not list the folders that a package shares.
+    tree = {one for path in listed if path.is_relative_to(_ETC) for one in (path, *path.parents)}
+    tops = sorted(one for one in tree if one.parent == _ETC)
+    settings = [str(place) for top in tops for place in _settings_at(top, tree, packages)]
+    folders = tuple(f"{one}/" for one in settings)
+    foreign = sorted(one for one in all_settings if one.startswith(folders) and PurePath(one) not in listed)
+    data = sorted(str(one) for one in listed if str(one.parent) in _DATA_ROOTS)
+    return PackageFiles(tuple(sorted(packages)), tuple(settings), tuple(foreign), tuple(data))
+
+
+def _settings_at(top: PurePath, tree: Collection[PurePath], packages: Collection[str]) -> list[PurePath]:
+    """The service's settings at or below `top`, which is a name in /etc."""
+    if top.name.partition(".")[0] in packages:
+        return [top]
+    leaves = {*tree} - {one.parent for one in tree}
+    files = sorted(one for one in leaves if one.is_relative_to(top) and not os.path.isdir(one))
+    if top.name in _FILE_PER_SERVICE:
+        return files
+    if any(fnmatch(top.name, pattern) for pattern in _OF_THE_SYSTEM):
+        return []
+    place = top
+    # A folder with only a subfolder is another program's, as /etc/docker is to /etc/docker/registry.
+    while len(inside := [one for one in tree if one.parent == place]) == 1 and inside[0] not in files:
+        place = inside[0]
+    return files if place.name.endswith(_DROP_INS) else [place]
+
+
+def _family(package: str) -> str:
+    return package.partition("-")[0]
+
+
+def _with_relatives(packages: Collection[str], dependencies: str) -> list[str]:
+    """`packages`, and their dependencies of a like name. Settings often come in one, such as nginx-common."""
+    families = set(map(_family, packages))
+    return sorted({*packages, *(one for one in re.findall(r"[\w.+-]+", dependencies) if _family(one) in families)})
+
+
+async def _ask_dpkg(file: str) -> tuple[list[str], list[str], list[str]] | None:
+    if not (owners := await dpkg.owners([file]) - {"farmd"}):
+        return None
+    packages = _with_relatives(owners, await _output("dpkg-query", "--show", "--showformat=${Depends}\n", *owners))
+    paths = await _output("dpkg-query", "--listfiles", *packages)
+    conffiles = await _output("dpkg-query", "--show", "--showformat=${Conffiles}\n")
+    return packages, paths.splitlines(), re.findall(r"(?m)^ (/.*) [0-9a-f]{32}", conffiles)
+
+
+async def _ask_rpm(file: str) -> tuple[list[str], list[str], list[str]] | None:
+    said = await _output("rpm", "--query", "--queryformat=%{NAME}\n", "--file", file)
+    if not (owners := {line for line in said.splitlines() if " " not in line} - {"farmd"}):  # Not "is not owned by".
+        return None
+    packages = _with_relatives(owners, await _output("rpm", "--query", "--requires", *owners))
+    paths = await _output("rpm", "--query", "--list", *packages)
+    configuration = await _output("rpm", "--query", "--all", "--configfiles", "--nodigest", "--nosignature")
+    return packages, paths.splitlines(), configuration.splitlines()
+
+
+async def _output(*argv: str) -> str:
+    """The exit status is ignored: a dependency may be an alternative that is not installed."""
+    return (await command.run(list(argv), f"Check the installation of {argv[0]}")).output

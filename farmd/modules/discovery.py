@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `module add` finds out about the settings and data of a service, and its notes on what it does not."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import listed
+from farmd.host import datafolders, writes
+
+
+def outermost(folders: Sequence[str]) -> list[str]:
+    """`folders` in their order, each once. A folder that lies in another one is replaced by that one."""
+    real = {one: Path(os.path.realpath(one)) for one in folders}
+    tops = sorted(real, key=lambda one: len(real[one].parts))
+    return list(dict.fromkeys(next(top for top in tops if real[one].is_relative_to(real[top])) for one in folders))
+
+
+def settings_to_mirror(
+    unit: str, uid: int, places: Sequence[str], directories: Sequence[str], notes: list[str]
+) -> list[str]:
+    """The folders at or right below `places` that the service's user `uid` owns. `notes` gets what becomes of all.
+
+    Such a service rewrites its settings, as Redis and OpenLDAP do.
+    """
+    places = [one for one in outermost(places) if not _is_inside(one, directories)]
+    owned = [one for place in places for one in _owned(Path(place), uid)] if uid else []
+    owned = [one for one in owned if not _overlaps(one, directories)]
+    notes += [f"{folder} is mirrored too, because {unit} can change its own settings" for folder in owned]
+    if others := [one for one in places if one not in owned]:
+        notes.append(
+            f"the settings in {listed(others)} are compared, but not mirrored. Keep them the same on both servers, "
+            "or add --directory for a folder"
+        )
+    return owned
+
+
+def _owned(place: Path, uid: int) -> list[str]:
+    with suppress(OSError):
+        candidates = [place] if place.stat().st_uid == uid else sorted(place.iterdir())
+        return [str(one) for one in candidates if not one.is_symlink() and one.is_dir() and one.stat().st_uid == uid]
+    return []
+
+
+async def written_folders(cgroup: str, directories: Sequence[str], local: Sequence[str]) -> list[str] | None:
+    """The other folders in which a unit has a file open for writing. None if that cannot be seen."""
+    scope = writes.WriteScope([cgroup], list(directories), [*local, *writes.ALWAYS_LOCAL])
+    with suppress(FarmError, TimeoutError):
+        if cgroup:
+            return sorted({os.path.dirname(path) for path, _ in await writes.ask_open_files(scope)})
+    return None
+
+
+def data_notes(
+    unit: str, directories: Sequence[str], written: Sequence[str] | None, packaged: Iterable[str]
+) -> list[str]:
+    """What may be wrong with `directories`, by the `written_folders` and by the data folders of the unit's package."""
+    notes = [
+        f"WARNING: {folder} is on a memory file system, so each server loses its replica when it reboots"
+        for folder in filter(datafolders.is_in_memory, directories)
+    ]
+    if written is None:
+        notes.append(f"farmd could not find out which files {unit} writes. `farmctl status` will name unmirrored ones")
+    step = "If it needs those files after a failover, add --directory; else list them in the module's `local`"
+    notes += [f"{unit} also writes in {folder}, which is not mirrored. {step}" for folder in written or ()]
+    if unsure := [one for one in packaged if not _overlaps(one, [*directories, *(written or ())])]:
+        notes.append(
+            f"farmd could not find out whether {unit} keeps data in {listed(unsure)}, which its package brings. "
+            "If it does, add --directory"
+        )
+    return notes
+
+
+def _is_inside(path: str, folders: Iterable[str]) -> bool:
+    return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(one)) for one in folders)
+
+
+def _overlaps(path: str, folders: Sequence[str]) -> bool:
+    return _is_inside(path, folders) or any(_is_inside(one, [path]) for one in folders)
