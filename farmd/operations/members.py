@@ -78,6 +78,8 @@ def replace_member(
     if _answers(cluster, node):
         raise NODE_STILL_ANSWERS.error(node=node)
     _check_away(others, force)
+    if alone and _lacks_lease(cluster):  # A new server can join only a cluster that serves.
+        yield from give_up_lost(cluster)
     yield from _rekey(cluster, others, alone=alone)
     return cluster.client().invite(node, alone=alone)
 
@@ -113,6 +115,11 @@ def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[Non
             text = f"{node} stays drained. If it is still a member and should serve, run `farmctl undrain {node}`"
             yield Progress("drain", text, node)
         raise
+
+
+def _lacks_lease(cluster: Clients) -> bool:
+    status = cluster.client().status().data
+    return not status["lease"]["valid"] and any(one["self"] and one["role"] == Role.NODE for one in status["members"])
 
 
 def _answers(cluster: Clients, node: str) -> bool:

@@ -79,10 +79,9 @@ async def _serve(folder: Path, api_socket: Path) -> None:
         server = HttpServer(app, listener, _LIMITS, certificates.tls)
         await server.start()
         # farm-web cannot read the timing, so its watchdog waits as long as the slowest asks for.
-        tasks = [asyncio.create_task(certificates.keep()), asyncio.create_task(show_life(MOST_SLACK))]
+        living = asyncio.create_task(show_life(MOST_SLACK))
         await stop.wait()
-        for task in tasks:
-            task.cancel()
+        living.cancel()
         await server.stop()
 
 

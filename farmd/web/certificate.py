@@ -8,15 +8,12 @@ administrator may put another one into the folder, for a name and signed by an a
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import ssl
 from pathlib import Path
 
 from farmd.base.net.tls import for_browsers
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
-
-_POLL_S = 2.0
 
 
 def _stamp(file: Path) -> int:
@@ -27,33 +24,25 @@ def _stamp(file: Path) -> int:
 
 
 class ShownCertificates:
-    """The certificates in `folder`. The HTTPS server uses `tls`; `keep` reads files that have changed."""
+    """The certificates in `folder`. The HTTPS server uses `tls`.
+
+    Each handshake looks for changed files: a server may join a moment after the cluster has got a new authority.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self.tls = for_browsers(folder / CERTIFICATE, folder / KEY)
-        self.tls.sni_callback = self._choose
-        self._named: ssl.SSLContext | None = None
-        self._stamps = {CERTIFICATE: _stamp(folder / CERTIFICATE), NAMED: 0}
-        self._poll()
-
-    async def keep(self) -> None:
-        """Reload changed certificates until cancelled. New connections get them."""
-        while True:
-            await asyncio.sleep(_POLL_S)
-            await asyncio.to_thread(self._poll)
-
-    def _poll(self) -> None:
-        now = {name: _stamp(self._folder / name) for name in self._stamps}
-        with contextlib.suppress(OSError, ssl.SSLError):  # Only one of certificate and key is written yet.
-            if now[CERTIFICATE] != self._stamps[CERTIFICATE]:
-                self.tls.load_cert_chain(self._folder / CERTIFICATE, self._folder / KEY)
-                self._stamps[CERTIFICATE] = now[CERTIFICATE]
-            if now[NAMED] != self._stamps[NAMED]:
-                found = bool(now[NAMED])
-                self._named = for_browsers(self._folder / NAMED, self._folder / NAMED_KEY) if found else None
-                self._stamps[NAMED] = now[NAMED]
+        self.tls.sni_callback = self._choose  # Also called if the caller names no host.
+        self._loaded: dict[str, tuple[int, ssl.SSLContext | None]] = {}
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
-        if name and self._named is not None:
-            connection.context = self._named
+        named = self._current(NAMED, NAMED_KEY) if name else None
+        connection.context = named or self._current(CERTIFICATE, KEY) or self.tls
+
+    def _current(self, certificate: str, key: str) -> ssl.SSLContext | None:
+        loaded_stamp, context = self._loaded.get(certificate, (0, None))
+        if (stamp := _stamp(self._folder / certificate)) != loaded_stamp:
+            with contextlib.suppress(OSError):  # Only one of certificate and key is written yet.
+                context = for_browsers(self._folder / certificate, self._folder / key) if stamp else None
+                self._loaded[certificate] = (stamp, context)
+        return context

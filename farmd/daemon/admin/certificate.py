@@ -49,13 +49,19 @@ class ServerCertificate(Controller):
         self.routes = (ApiRoute("/v1/certificate", "Operation", self._take_named, "POST"),)
         self._config = config
         self._folder = config.path.absolute().parent
+        self._address = str(config.me.addresses[0])
+        # Before the API answers: once it calls new keys "in force", servers that join trust only the new authority.
+        with suppress(OSError, ValueError):  # The first step tries again, and reports it.
+            self._report(is_renewed=self._renew(self._address))
 
     async def step(self) -> StepResult:
         """Renew the certificate if that is due."""
-        address = str(self._config.me.addresses[0])
-        if await asyncio.to_thread(self._renew, address):
-            self._emit("certificate.renewed", f"this server has a new certificate for {address}")
+        self._report(is_renewed=await asyncio.to_thread(self._renew, self._address))
         return StepResult()
+
+    def _report(self, *, is_renewed: bool) -> None:
+        if is_renewed:
+            self._emit("certificate.renewed", f"this server has a new certificate for {self._address}")
 
     async def show(self) -> ControllerStatus:
         """Warn of certificates that expire soon and that only a person can renew."""

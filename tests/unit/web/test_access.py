@@ -254,6 +254,21 @@ def test_who_comes_by_name_sees_the_other_certificate_and_nodes_do_not(tmp_path:
     assert by_name == named != by_address
 
 
+async def test_the_first_caller_after_a_new_authority_gets_a_certificate_of_it(tmp_path: Path) -> None:
+    async with farm_web(tmp_path, ClientLimits()) as (ask, port):
+        await ask("GET", "/v1/status")
+        authority, key = certificates.make_authority("web")
+        (tmp_path / "ca.pem").write_text(authority)
+        (tmp_path / "ca.key").write_text(key)
+        ServerCertificate(own := config(tmp_path), lambda *_: None)
+
+        trust = ssl.create_default_context(cadata=authority)
+        connection = await asyncio.open_connection(
+            "127.0.0.1", port, ssl=trust, server_hostname=str(own.me.addresses[0])
+        )
+        assert (await exchange(connection, "GET", "/v1/authority", {})).body.decode() == authority
+
+
 def test_another_certificate_for_the_console_needs_its_own_key(tmp_path: Path) -> None:
     part = ServerCertificate(config(tmp_path), lambda *_: None)
     app = api.build(FakeFarmd(tmp_path), part.routes, Authenticator())
