@@ -384,6 +384,10 @@ class Client:
         """The state of one mirror."""
         return self._call("GET", f"/v1/mirrors/{quote(name, safe='')}", "MirrorStatus")
 
+    def last_write(self, mirror: str) -> Answer[dict[str, Any]]:
+        """When a file of this node's replica was last written: `at`, which is None if it has no files."""
+        return self._call("GET", f"/v1/mirrors/{quote(mirror, safe='')}/last-write", "LastWrite", extra_s=20)
+
     def create_mirror(self, mirror: str) -> Answer[dict[str, Any]]:
         """Save this server's settings for a new mirror. `mirror` is the text of its `mirror.toml`."""
         return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})

@@ -13,7 +13,7 @@ TASKS: dict[str, dict[str, str]] = {
         "drain": "cluster.drain",
         "undrain": "cluster.drain",
         "switchover": "roles",
-        "promote": "roles",
+        "recover": "cluster.recover",
         "help": "help",
     },
     "Services": {
@@ -40,6 +40,7 @@ TASKS: dict[str, dict[str, str]] = {
     "Maintenance": {
         "version": "help",
         "upgrade": "cluster.upgrade",
+        "promote": "roles",
         **dict.fromkeys(("backup", "restore"), "cluster.backup"),
         **dict.fromkeys(("install", "uninstall"), "cluster.install"),
     },
@@ -92,6 +93,7 @@ EXAMPLES = {
     "undrain": "node2",
     "switchover": "postgresql",
     "promote": "postgresql --node node2",
+    "recover": "--dry-run",
     "help": "no-quorum",
     "deploy": "./build --to /var/www/shop --canary 5",
     "certbot": "-d www.example.com --console",

@@ -43,6 +43,8 @@ CONSEQUENCES = (
 """These often follow from another problem. The later one stands, the less it says about the cause."""
 OF_THE_DATA = ("split-brain", "replicas-differ", "data-not-mirrored", "writes-not-mirrored", "unguarded-directory")
 """No other problem explains these."""
+DECISIVE = ("no-current-replica", "records-lost", "restore-unfinished")
+"""These keep a module down, whatever else is wrong."""
 
 
 class Impact(StrEnum):
@@ -77,7 +79,8 @@ class RootCause:
 def root_causes(health: HealthVerdict) -> list[RootCause]:
     """Return the causes, the gravest first. Each service that is down is in exactly one with the impact `down`."""
     found: list[RootCause] = []
-    for one in sorted((_candidate(health, one) for one in (*health.problems, *_stopped(health))), key=_rank):
+    away = [one for one in health.consequences if one.get("code") in NODE_AWAY]  # Other services miss them, too.
+    for one in sorted((_candidate(health, one) for one in (*health.problems, *away, *_stopped(health))), key=_rank):
         if left := _unexplained(one, found):
             found.append(replace(one, nodes=left))
     if health.reasons and all(one.impact is Impact.WARNING for one in found):
@@ -142,7 +145,7 @@ def _unexplained(cause: RootCause, earlier: Sequence[RootCause]) -> tuple[str, .
     """Return the nodes of `cause` that no earlier cause accounts for."""
 
     def explains(other: RootCause) -> bool:
-        if other.impact is Impact.WARNING or cause.code in OF_THE_DATA:
+        if other.impact is Impact.WARNING or cause.code in (*OF_THE_DATA, *DECISIVE):
             return False
         return all(map(other.concerns, cause.services)) if cause.services else not other.services
 
@@ -172,7 +175,13 @@ def _with_outages(causes: list[RootCause], health: HealthVerdict) -> list[RootCa
         pair = health.view.get("pairs", {}).get(name)
         likely = [
             # A pair depends on each of its nodes. A farm does not, so there a fault of the service is more likely.
-            (one.impact is Impact.PLANNED, bool(one.services) == bool(pair), one.code != "no-lease", at)
+            (
+                one.code not in DECISIVE,
+                one.impact is Impact.PLANNED,
+                bool(one.services) == bool(pair),
+                one.code != "no-lease",
+                at,
+            )
             for at, one in enumerate(causes)
             if one.impact is not Impact.WARNING and one.concerns(name)
             if one.services or not pair or one.code == "no-lease" or set(pair) & set(one.nodes)

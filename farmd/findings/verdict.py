@@ -92,6 +92,8 @@ class HealthVerdict:
     """The members whose failure would stop all nodes."""
     statuses: Mapping[str, FarmStatus] = field(default_factory=dict, compare=False)
     """What it was made from, by node."""
+    consequences: Sequence[ProblemData] = ()
+    """Left out of `problems`, where the cause of an outage stands for them."""
 
     @property
     def view(self) -> FarmStatus:
@@ -171,6 +173,8 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     problems = merged_problems(statuses, unserved if is_complete else ())
     problems += (one for service in found for one in service.client_problems)
     problems.sort(key=lambda one: one["severity"] != Severity.ERROR)
+    causes, consequences = _causes_and_consequences(view, statuses, problems) if problems else ([], [])
+    problems = [*causes, *(one for one in problems if one not in (*causes, *consequences))]
     errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
     outages = [ejection(one, problems) or one for one in _of_all(statuses, _outages) if not is_planned(one, problems)]
     risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
@@ -178,7 +182,7 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     voters = needed_voters(view, statuses)
     faults = [*errors, *outages, *risks]
     services = [_of_service(one, view, voters, faults, warnings, is_complete=is_complete) for one in found]
-    rest = outages or errors or risks
+    rest = errors if causes else outages or errors or risks
     reasons = [
         SERVICE_DOWN(group=one.name, ports=one.dead_ports).as_problem() for one in unserved if not one.is_stopped
     ]
@@ -189,7 +193,17 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
         rest = [one for one in rest if not (NODE_UNAVAILABLE.matches(one) and one["module"] in said)]
     reasons += rest
     remedy = _remedy(reasons[0], problems) if reasons else ""
-    return HealthVerdict(reasons, remedy, services, problems, voters, statuses)
+    return HealthVerdict(reasons, remedy, services, problems, voters, statuses, consequences)
+
+
+def _causes_and_consequences(
+    view: FarmStatus, statuses: Mapping[str, FarmStatus], problems: Sequence[ProblemData]
+) -> tuple[list[ProblemData], list[ProblemData]]:
+    """Return the causes of the outages that wait for a person, and the problems that only follow from them."""
+    from farmd.findings.outages import lasting_outages  # Seldom needed.
+
+    found = list(lasting_outages(view, statuses, problems))
+    return [one.problem for one in found], [one for one in problems if any(each.explains(one) for each in found)]
 
 
 def _authority(status: FarmStatus) -> tuple[bool, int, bool]:

@@ -222,9 +222,9 @@ def test_a_lost_server_is_replaced_and_stays_out(lab: Lab) -> None:
 def test_the_last_of_three_servers_serves_when_it_is_told_to(lab: Lab) -> None:
     for node in NODES[1:]:
         lab.power(node, Power.CUT)
-    order = "farmctl undrain node1 --alone"
+    order = "farmctl recover"
     Farm(lab).wait("status names the order", lambda: order in lab.server("node1").run(["farmctl", "status"]).stdout)
-    ctl(lab, "node1", *order.split()[1:])
+    ctl(lab, "node1", "recover", "--yes", "--off", "node2", "--off", "node3")
     Farm(lab).wait_serving(["node1"], seconds=60)
 
     for node in NODES[1:]:

@@ -326,7 +326,7 @@ def test_an_old_replica_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> 
     assert counted()[0] > on_both
     with without_power(lab, newest):
         get_power(lab, old)
-        wait_said(lab, old, "would be lost", "run `farmctl promote db --accept stale`")
+        wait_said(lab, old, "would be lost", "run `farmctl recover`")
         refused = lab.server(old).run(["farmctl", "module", "prim", "db"])
         assert refused.returncode == ExitCode.REFUSED
         for words in ("this replica is stale", "would be lost", f"Start {newest} instead", "--accept stale"):
@@ -335,7 +335,7 @@ def test_an_old_replica_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> 
         must(lab, old, "farmctl", "module", "prim", "db", "--accept", "stale")
         assert counted()[1] == on_both
 
-    wait_said(lab, newest, "farmctl mirror resync db --give-up")
+    wait_said(lab, newest, "[split-brain]")
     stays_out(lab, newest)
     assert state(lab, old) in SERVES
     must(lab, newest, "farmctl", "mirror", "resync", "db", "--give-up")

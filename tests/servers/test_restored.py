@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
@@ -43,17 +42,14 @@ def test_a_module_goes_back_to_the_moment_of_a_snapshot(make_servers: MakeServer
     (server.home / "snapshot.img").replace(server.home / "disk.img")
     get_power(lab, restored)
     server.wait_up()
-    wait_said(lab, restored, f"`farmctl undrain {restored} --alone`")
-    must(lab, restored, "farmctl", "undrain", restored, "--alone")
-    wait_said(lab, restored, "`farmctl promote db")
-    shown = " ".join(server.run(["farmctl", "status"]).stdout.split())
-    must(lab, restored, *re.findall(r"`(farmctl promote db[^`]*)`", shown)[0].split())
+    wait_said(lab, restored, "`farmctl recover`")
+    must(lab, restored, "farmctl", "recover", "--yes", "--off", newer, "--accept-loss", "db")
     _, found = _counted(lab)
     assert earlier <= found < later  # The module's own checks make the application count, too.
 
     get_power(lab, newer)
     lab.server(newer).wait_up()
-    wait_said(lab, newer, "farmctl mirror resync db --give-up")
-    must(lab, newer, "farmctl", "mirror", "resync", "db", "--give-up")
+    wait_said(lab, newer, "[split-brain]")
+    must(lab, newer, "farmctl", "recover", "--yes", "--keep", f"db={restored}", "--accept-loss", "db")
     assert in_order(lab) == restored
     assert _counted(lab)[1] == found

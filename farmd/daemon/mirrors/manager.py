@@ -8,8 +8,10 @@ wrote, and the file `wanted` is there from `start` to `stop`.
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -55,7 +57,9 @@ from farmd.findings.catalogue.module_commands import (
     MIRROR_TIMED_OUT,
     NO_SUCH_MIRROR,
 )
+from farmd.findings.catalogue.recovery import LAST_WRITE_UNKNOWN, RESTORE_UNFINISHED
 from farmd.findings.finding import Finding, Severity, reworded
+from farmd.host import systemd
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.connection.agent_calls import (
     NO_OPTIONS,
@@ -70,6 +74,7 @@ from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.mirror.datapath.replica_state import check_removal
 from farmd.model.agent_status import AgentStatus
+from farmd.model.callers import AccessRole
 from farmd.model.events import MirrorEventType
 from farmd.stories.book import UNWATCHED
 
@@ -86,6 +91,9 @@ _STOP_S = 20.0
 _POLL_S = 0.05
 _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
+_SEARCH_S = 20.0
+_RESTORING = "restoring"
+"""This file is in a mirror's folder from `begin-restore` to `end-restore`."""
 _NODE = re.compile(r"\bnode ([12])\b")
 
 
@@ -175,6 +183,7 @@ class Mirrors(Controller):
             ApiRoute("/v1/mirrors", "MirrorList", self._list),
             ApiRoute("/v1/mirrors", "Mirror", self._create, "POST"),
             ApiRoute("/v1/mirrors/{name}", "MirrorStatus", self._get_status),
+            ApiRoute("/v1/mirrors/{name}/last-write", "LastWrite", self._last_write, least=AccessRole.ADMIN),
             ApiRoute("/v1/mirrors/{name}/{verb}", "Operation", self._post_command, "POST"),
         )
         self._folder = folder.resolve() if folder.is_symlink() else folder  # Agents may outlive the link.
@@ -185,6 +194,8 @@ class Mirrors(Controller):
         """For each mirror, a function that publishes its event `mirror.signalled`. It is called only when farmd has
         started the agent again: at a shutdown the event's advice is useless."""
         self._modules: dict[str, MirrorsModule] = {}
+        self._refused: dict[str, str] = {}
+        """For each mirror: see `promotion_refused` in its status."""
         self.servers, self._slack, self._emits_found = servers or ServerNames(), slack, emits_found
         self._running: dict[str, asyncio.Task[None]] = {}
 
@@ -223,6 +234,11 @@ class Mirrors(Controller):
         skipped = {name for name, module in self._modules.items() if module.explains()}
         findings = [one for each in found for one in path_findings(each)]
         findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
+        findings += [
+            RESTORE_UNFINISHED(module=each["name"], directories=[one["path"] for one in each["directories"]])
+            for each in found
+            if each.get("restoring")
+        ]
         brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
         return ControllerStatus(brief, findings=findings)
 
@@ -305,6 +321,15 @@ class Mirrors(Controller):
             raise MIRROR_TIMED_OUT.error(mirror=name, cause=status["why"])
         return await self._outside.added_to(status, self._modules)
 
+    async def _last_write(self, request: Request) -> Mapping[str, Any]:
+        """When a file of this replica was last written. `at` is null if there is none."""
+        name = self._name_in(request)
+        argv = [sys.executable, "-P", "-m", "farmd.mirror.node.last_write", str(self.folder(name))]
+        end = await systemd.run_unconfined(argv, "farmd looks at the age of a replica", timeout_s=_SEARCH_S)
+        if end.failure:
+            raise LAST_WRITE_UNKNOWN.error(mirror=name, cause=end.failure)
+        return dict(json.loads(end.output))
+
     async def _post_command(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
         body = VerbOptions(**asdict(await read_body(request, _BODIES.get(verb, NoBody))))
@@ -318,9 +343,17 @@ class Mirrors(Controller):
             if name in self._modules:  # Only the module checks whether the other server still serves.
                 raise MIRROR_HAS_MODULE.error(mirror=name)
             await self.started(name)
+        if verb in ("begin-restore", "end-restore") and name in self._modules:
+            return await self._set_restoring(name, begins=verb == "begin-restore")
         if verb == "remove":
             return await self._remove(name, force=bool(body.force))
         return await self.command(name, verb, body)
+
+    async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
+        with writing(self.folder(name), "See whether that disk is full or read-only"):
+            await asyncio.to_thread(self._mark, name, _RESTORING, is_set=begins)
+        self._modules[name].on_news()
+        return {"accepted": True, "text": f"{name} {'waits for a backup' if begins else 'may start again'}"}
 
     async def _start(self, name: str) -> Mapping[str, Any]:
         """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
@@ -407,6 +440,8 @@ class Mirrors(Controller):
         try:
             answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
         except FarmError as error:
+            if verb == "promote" and error.accept:
+                self._refused[name] = error.finding
             cause, step = self._named(name, error.cause), self._named(name, error.next_step)
             raise reworded(error, cause=cause, next_step=step) from error
         return {"accepted": True, **answer, "text": self._named(name, answer.get("text", ""))}
@@ -448,6 +483,12 @@ class Mirrors(Controller):
                 status["why"] = "farmd is starting it. If this persists, see `farmctl events`"
         except FarmError as error:
             status = stopped_status(self.folder(name)) | {"role": "silent", "why": error.cause, "hangs": process.hangs}
+        if status["role"] not in ("waiting", "claiming") or not status.get("consistent"):
+            self._refused.pop(name, None)
+        elif name in self._refused:
+            status["promotion_refused"] = self._refused[name]
+        if self._is_marked(name, _RESTORING):
+            status["restoring"] = True
         said = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
         return cast(AgentStatus, {**status, **said, "wanted": wanted, "serving": is_serving(status)})
 
@@ -466,11 +507,17 @@ class Mirrors(Controller):
         return load(self._folder / name)
 
     def _is_wanted(self, name: str) -> bool:
-        return (self._folder / name / WANTED).exists()
+        return self._is_marked(name, WANTED)
+
+    def _is_marked(self, name: str, file: str) -> bool:
+        return (self._folder / name / file).exists()
 
     def _want(self, name: str, *, wanted: bool) -> None:
-        path = self._folder / name / WANTED
-        if wanted:
+        self._mark(name, WANTED, is_set=wanted)
+
+    def _mark(self, name: str, file: str, *, is_set: bool) -> None:
+        path = self._folder / name / file
+        if is_set:
             path.touch(mode=0o600)
         else:
             path.unlink(missing_ok=True)

@@ -83,6 +83,10 @@ def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
         wait_reason = WaitReason(why, _remedy(status))
     elif role is ReplicaRole.IDLE and status.get("disk_hangs"):
         wait_reason = WaitReason(why)
+    elif role is ReplicaRole.IDLE and status.get("newer") == "peer" and not status["peer"]["primary"]:
+        # The register would refuse, unless most voters have lost their records and the last one was away, too.
+        step = "See `farmctl status` on the other server. If neither takes over, run `farmctl recover`"
+        wait_reason = WaitReason("this replica is stale, and the other server has the newer one", step)
     peer, history = status["peer"], status["history"]
     return ReplicaSeen(
         role,

@@ -11,7 +11,7 @@ FARM_NOT_STARTED = error(
     "a new farm serves as soon as all its servers have started; not heard yet: {unheard:,}",
     "If the farm runs already, add {me} there first: put its [[member]] into farm.toml on a server that serves, and "
     "run `farmctl apply` there. If the farm is new, start farmd on all servers. To begin without one, take it out of "
-    "farm.toml on the others, and run `farmctl reload` on each",
+    "farm.toml on the others, and run `farmctl reload` on each. After `farmctl restore`, run `farmctl recover`",
     runbook="join-fails",
 )
 

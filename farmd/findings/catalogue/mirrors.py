@@ -123,7 +123,7 @@ VOTER_UNREACHABLE = error(
 VOTER_UNUSABLE = error(
     "voter-unusable",
     _MAY_STOP + "{peer} cannot vote on whose replica counts: {cause}",
-    "Check the disk of {peer}, and see `journalctl -u {unit}` on {peer}. Switch no other server off until then",
+    "Fix that: `journalctl -u {unit}` on {peer} says more. Switch no other server off until then",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
     runbook="tiebreaker-down",

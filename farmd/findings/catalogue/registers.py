@@ -9,8 +9,7 @@ NO_MAJORITY_ANSWERS = refusal(
     "the register",
     "no majority answers ({cause})",
     "Start the servers that are off, and make sure that these TCP ports are open between all servers. "
-    "The disk of each voter must take writes. "
-    "If most voters are lost for good, run `farmctl undrain NODE --alone` with this server's name",
+    "If most voters are lost for good, run `farmctl recover`",
     runbook="tiebreaker-down",
     raises=PeerError,
 )

@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl recover`: its options and questions. `farmd.operations.recover` does the work."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Annotated
+
+import typer
+
+from farmd.cli.options import agree
+from farmd.cli.output import note
+from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.recovery import KEEP_MALFORMED, OPTIONS_CONTRADICT
+from farmd.operations.recover.consent import RecoveryConsent
+from farmd.operations.recover.plan import RecoveryChoices
+from farmd.operations.recover.steps import Recovery
+
+Names = list[str] | None
+
+
+@verb()
+def recover(
+    session: Session,
+    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show the plan")] = False,
+    off: Annotated[Names, typer.Option("--off", metavar="NODE", help="Confirm that NODE is switched off")] = None,
+    accept_loss: Annotated[
+        Names, typer.Option("--accept-loss", metavar="MODULE", help="Accept the loss that the plan names for MODULE")
+    ] = None,
+    keep: Annotated[
+        Names, typer.Option("--keep", metavar="MODULE=NODE", help="The files on NODE count, as after a split brain")
+    ] = None,
+    restore: Annotated[
+        Names, typer.Option("--restore", metavar="MODULE", help="Mount its directories for a backup; do not start it")
+    ] = None,
+    restored: Annotated[
+        Names, typer.Option("--restored", metavar="MODULE", help="The backup is in place: start MODULE")
+    ] = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Ask nothing; implies neither --off nor --accept-loss")
+    ] = False,
+    wait: float = 300,
+) -> None:
+    """End an outage that waits for your decision.
+
+    It looks at the nodes, voters and replicas that are left, says what it would do and what would be lost, and asks.
+    Then it acts, waits until clients are served, and says how to get redundancy back. It handles a lost quorum, voters
+    that have lost their records, a stale or half-synced replica, a split brain, and a restore without a primary.
+
+    Run it on any node that is up. It changes nothing in a cluster that is healthy or mends itself. If it is
+    interrupted, run it again. Options that name a node or a module can be repeated.
+    """
+    choices = RecoveryChoices(_kept(keep or ()), restore or (), restored or ())
+    consent = RecoveryConsent(set(off or ()), accept_loss or (), yes)
+    if sys.stdin.isatty() and not (yes or session.json):
+        consent.agree = agree
+        consent.choose = _choose
+    operation = Recovery(session, choices, consent)
+    session.follow(operation.preview() if dry_run else operation.carry_out(wait))
+
+
+def _kept(words: Sequence[str]) -> dict[str, str]:
+    kept: dict[str, str] = {}
+    for word in words:
+        module, _, node = word.partition("=")
+        if not (module and node):
+            raise KEEP_MALFORMED.error(word=repr(word))
+        if kept.setdefault(module, node) != node:
+            raise OPTIONS_CONTRADICT.error(options=[f"--keep {module}={kept[module]}", f"--keep {word}"])
+    return kept
+
+
+def _choose(question: str, nodes: Sequence[str]) -> str:
+    """Return one of `nodes`; "" if the person does not decide now."""
+    while True:
+        answer = str(typer.prompt(f"{question} ({', '.join(nodes)})", "", show_default=False, err=True)).strip()
+        if answer in (*nodes, ""):
+            return answer
+        note("Type the name of a node, or only Enter to decide later.")

@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is left of each mirror module, by the statuses of the nodes that answer. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING, cast
+
+from farmd.model.nodes import SILENT
+
+if TYPE_CHECKING:
+    from farmd.model.agent_status import AgentStatus
+    from farmd.model.answers import FarmStatus, ModuleData
+
+
+class ReplicaContent(StrEnum):
+    """What a replica's files are good for."""
+
+    CONSISTENT = "consistent"
+    REVERTIBLE = "revertible"
+    """Half-synced, but it can return to its last consistent state."""
+    MIXED = "mixed"
+    """Half-synced for good."""
+    NEW = "new"
+    """New, restored from a backup, or given up: farmd knows nothing about its files."""
+    UNKNOWN = "unknown"
+    """Its agent does not answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaLeft:
+    """One node's part of a mirror module."""
+
+    node: str
+    mirror: AgentStatus
+    module: ModuleData
+    has_lease: bool
+
+    @property
+    def content(self) -> ReplicaContent:
+        """What its files are good for."""
+        if "generation" not in self.mirror:
+            return ReplicaContent.UNKNOWN
+        if self.mirror.get("half_synced"):
+            return ReplicaContent.REVERTIBLE if self.mirror.get("has_snapshot") else ReplicaContent.MIXED
+        return ReplicaContent.CONSISTENT if self.mirror.get("consistent") else ReplicaContent.NEW
+
+    @property
+    def is_primary(self) -> bool:
+        """Whether its directories are mounted."""
+        return self.mirror["role"] == "primary"
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the other replica answers it."""
+        return bool(self.mirror.get("peer", {}).get("connected"))
+
+    # Codes and not kinds: `farmctl status` has no time to import their files of the catalogue.
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the register names newer data."""
+        return self.mirror.get("promotion_refused") == "replica-stale"
+
+    @property
+    def lacks_record(self) -> bool:
+        """Whether the register is blank, or older than this replica."""
+        return self.mirror.get("promotion_refused") == "arbiter-disagrees"
+
+    @property
+    def lacks_arbiter(self) -> bool:
+        """Whether its promotion waits for a register that does not answer."""
+        codes = (one["code"] for one in self.mirror.get("findings", ()))
+        return self.mirror["role"] == "claiming" and "arbiter-failed" in codes
+
+
+@dataclass(frozen=True, slots=True)
+class PairLeft:
+    """A mirror module. A node that is neither `absent` nor among the `replicas` is on, but has not answered."""
+
+    name: str
+    nodes: Sequence[str]
+    replicas: Sequence[ReplicaLeft]
+    absent: Sequence[str]
+
+    @property
+    def unasked(self) -> list[str]:
+        """The nodes that are on, and whose replica is unknown."""
+        return [node for node in self.nodes if node not in (*self.absent, *(one.node for one in self.replicas))]
+
+    @property
+    def primary(self) -> ReplicaLeft | None:
+        """The replica that programs can use."""
+        return next((one for one in self.replicas if one.is_primary), None)
+
+    @property
+    def is_split(self) -> bool:
+        """Whether both replicas are there, and each may have writes that the other lacks."""
+        return sum(bool(one.mirror.get("split")) for one in self.replicas) == len(self.nodes)
+
+    @property
+    def waits_for_person(self) -> bool:
+        """Whether it should run, and no node will become its primary by itself."""
+        wanted = [one for one in self.replicas if one.module["wanted"]]
+        is_stuck = all(one.has_lease and one.module.get("way_out") for one in wanted)
+        return bool(wanted) and is_stuck and not (self.primary or self.unasked)
+
+
+def pairs_left(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[PairLeft]:
+    """Yield each mirror module. `view` is the one of `statuses` whose members count."""
+    silent = {one["name"] for one in view["members"] if one["state"] in SILENT} - statuses.keys()
+    for name, nodes in sorted(view.get("pairs", {}).items()):
+        replicas = [
+            ReplicaLeft(node, cast("AgentStatus", mirror), module, status["lease"]["valid"])
+            for node, status in statuses.items()
+            for mirror in status.get("mirrors", ())
+            for module in status.get("modules", ())
+            if node in nodes and mirror["name"] == module["name"] == name
+        ]
+        yield PairLeft(name, nodes, replicas, [node for node in nodes if node in silent])

@@ -1,0 +1,291 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides from what is left of a cluster how its services can run again, and what that costs. Pure.
+
+A plan rests only on what the nodes say now. So after an interruption, the next plan has the remaining steps.
+It never makes a choice between two replicas that both may count, and never uses files that farmd cannot vouch for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from farmd.findings.catalogue import recovery
+from farmd.findings.catalogue.members import FARM_NOT_STARTED
+from farmd.findings.finding import Finding
+from farmd.findings.outages import lacks_quorum, record_needs_all, silent_voters
+from farmd.findings.replicas import PairLeft, ReplicaContent, ReplicaLeft, pairs_left
+from farmd.findings.verdict import HealthVerdict
+from farmd.model.nodes import SILENT, Role
+
+
+class RecoveryVerb(StrEnum):
+    """The commands of which a plan is made."""
+
+    ALONE = "alone"
+    STOP = "stop"
+    DEMOTE = "demote"
+    GIVE_UP = "give-up"
+    START = "start"
+    PROMOTE = "promote"
+    BEGIN_RESTORE = "begin-restore"
+    END_RESTORE = "end-restore"
+
+
+class LossKind(StrEnum):
+    """What a module loses if it goes on with one replica."""
+
+    POSSIBLE = "possible"
+    """Whatever the other node wrote alone. Nobody knows whether it did."""
+    STALE = "stale"
+    REVERTED = "reverted"
+    MIXED = "mixed"
+    OTHER_SIDE = "other-side"
+    NEW_FILES = "new-files"
+    BACKUP = "backup"
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryAction:
+    """One command to one node. `accept` is that of `farmctl promote`."""
+
+    verb: RecoveryVerb
+    node: str
+    module: str = ""
+    accept: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DataLoss:
+    """`module` goes on with the replica on `kept`, and without that on `other`."""
+
+    module: str
+    kind: LossKind
+    kept: str
+    other: str
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryChoices:
+    """What a person has chosen. None of it accepts a loss."""
+
+    keep: Mapping[str, str] = field(default_factory=dict)
+    """By module: the node whose replica counts."""
+    restore: Collection[str] = ()
+    """The modules that are to get a backup."""
+    restored: Collection[str] = ()
+    """Those that have got it."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPlan:
+    """Empty if the cluster needs no person."""
+
+    actions: tuple[RecoveryAction, ...] = ()
+    losses: tuple[DataLoss, ...] = ()
+    must_be_off: tuple[str, ...] = ()
+    obstacles: tuple[Finding, ...] = ()
+    """Why something stays down even after `actions`."""
+
+
+_Part = RecoveryAction | DataLoss | Finding
+_ACCEPT = {ReplicaContent.MIXED: "inconsistent", ReplicaContent.NEW: "first"}
+_LOSSES = {
+    ReplicaContent.REVERTIBLE: LossKind.REVERTED,
+    ReplicaContent.MIXED: LossKind.MIXED,
+    ReplicaContent.NEW: LossKind.NEW_FILES,
+}
+
+
+def plan_recovery(health: HealthVerdict, choices: RecoveryChoices, answering: Collection[str] = ()) -> RecoveryPlan:
+    """Return what brings the services back. `answering` are the nodes without heartbeats whose farmd answers."""
+    pairs = list(pairs_left(health.view, health.statuses))
+    goes_alone = _needs_new_quorum(health)
+    parts: list[_Part] = []
+    must_be_off = set(missing_nodes(health) if goes_alone else ())
+    if goes_alone:
+        if isinstance(first := _go_alone(health, pairs), Finding):
+            return RecoveryPlan(obstacles=(first,))
+        parts.append(first)
+    for pair in pairs:
+        own = list(_for_module(health, pair, choices, goes_alone=goes_alone))
+        if any(isinstance(one, RecoveryAction) and one.verb is not RecoveryVerb.END_RESTORE for one in own):
+            must_be_off.update(pair.absent)
+        if goes_alone and not any(isinstance(one, DataLoss) for one in own):
+            own += _loss_by_new_quorum(pair)
+        parts += own
+    connected = (node for pair in pairs for node in pair.absent if any(one.is_connected for one in pair.replicas))
+    if running := must_be_off & {*answering, *connected}:
+        return RecoveryPlan(obstacles=tuple(recovery.MISSING_NODE_RUNS(node=node) for node in sorted(running)))
+    actions = [one for one in parts if isinstance(one, RecoveryAction)]
+    # With a quorum, an application could start by itself on the files that a backup is to replace.
+    actions.sort(key=lambda one: one.verb is not RecoveryVerb.BEGIN_RESTORE)
+    return RecoveryPlan(
+        actions=tuple(actions),
+        losses=tuple(one for one in parts if isinstance(one, DataLoss)),
+        must_be_off=tuple(sorted(must_be_off)),
+        obstacles=tuple(one for one in parts if isinstance(one, Finding)),
+    )
+
+
+def missing_nodes(health: HealthVerdict) -> list[str]:
+    """Return the members that send no heartbeats."""
+    return [one["name"] for one in health.view["members"] if one["state"] in SILENT]
+
+
+def _needs_new_quorum(health: HealthVerdict) -> bool:
+    """Return whether no node gets a lease without a person. Voters that are heard may be too new to vote."""
+    problems = (one for status in health.statuses.values() for one in status["problems"])
+    has_tiebreaker = any(vote["answers"] for vote in health.view.get("third_vote", ()))
+    is_stuck = any(
+        FARM_NOT_STARTED.matches(one)
+        or (one.get("order") == "alone" and not (has_tiebreaker and recovery.NO_QUORUM.matches(one)))
+        for one in problems
+    )
+    return lacks_quorum(health.view, health.statuses) or (is_stuck and not health.view["lease"]["valid"])
+
+
+def _go_alone(health: HealthVerdict, pairs: list[PairLeft]) -> RecoveryAction | Finding:
+    """Choose the node whose vote decides from now on. Its registers win, so it should have the newest replicas."""
+    heard = [one["name"] for one in health.view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
+    if unasked := [node for node in heard if node not in health.statuses] + [n for one in pairs for n in one.unasked]:
+        return recovery.NODE_NOT_ASKED(node=unasked[0])
+    if not heard:
+        return recovery.ONLY_WITNESSES_LEFT()
+    newest = [replica.node for pair in pairs if (replica := _obvious_choice(pair))]
+    return RecoveryAction(RecoveryVerb.ALONE, max(heard, key=newest.count))
+
+
+def _loss_by_new_quorum(pair: PairLeft) -> Iterator[DataLoss]:
+    """Yield the risk that an old replica serves by itself. The lost voters may have known of a newer one."""
+    if pair.primary and pair.primary.mirror.get("gate") == "alone":
+        return  # The register has kept the other replica from taking over.
+    able = [one for one in pair.replicas if one.content in (ReplicaContent.CONSISTENT, ReplicaContent.UNKNOWN)]
+    if sum(one.is_connected for one in able) < len(pair.nodes):  # Two replicas that see each other know the newer.
+        yield from (_loss(pair, one, LossKind.POSSIBLE) for one in able[:1])
+
+
+def _for_module(
+    health: HealthVerdict, pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool
+) -> Iterator[_Part]:
+    name = pair.name
+    restores = name in choices.restore
+    is_served = bool(health.of(name).nodes)
+    if name in choices.restored and pair.primary:
+        held = (one for one in pair.replicas if one.mirror.get("restoring"))
+        yield from (RecoveryAction(RecoveryVerb.END_RESTORE, one.node, name) for one in held)
+    if restores and is_served:
+        yield recovery.RESTORE_OF_SERVED_MODULE(module=name)
+    elif pair.is_split:
+        yield from _with_one_replica(pair, choices, goes_alone=goes_alone)
+    elif (primary := pair.primary) is not None:
+        if restores and not all(one.mirror.get("restoring") for one in pair.replicas):
+            yield _loss(pair, primary, LossKind.BACKUP)
+            yield from _prepare(pair, primary, restores=True)
+    elif is_served:
+        return
+    elif obstacle := _obstacle(health, pair, goes_alone=goes_alone):
+        yield obstacle
+    elif restores or pair.waits_for_person or (goes_alone and pair.absent):
+        yield from _with_one_replica(pair, choices, goes_alone=goes_alone)
+    elif pair.absent and not pair.replicas[0].module["wanted"]:
+        yield RecoveryAction(RecoveryVerb.START, pair.replicas[0].node, name)
+
+
+def _obstacle(health: HealthVerdict, pair: PairLeft, *, goes_alone: bool) -> Finding | None:
+    """Return why no promotion of a module without a primary could succeed, or be judged."""
+    if pair.unasked:
+        return recovery.NODE_NOT_ASKED(node=pair.unasked[0])
+    if not pair.replicas:
+        return recovery.NO_REPLICA_LEFT(module=pair.name, nodes=pair.nodes)
+    for one in pair.replicas:
+        cause = one.mirror.get("trouble") or one.mirror["why"]
+        if one.content is ReplicaContent.UNKNOWN or one.mirror.get("barred") or one.mirror.get("disk_hangs"):
+            return recovery.REPLICA_UNUSABLE(module=pair.name, node=one.node, cause=cause)
+        if not (pair.absent or one.is_connected):
+            return recovery.REPLICAS_NOT_CONNECTED(module=pair.name, nodes=pair.nodes)
+        if one.lacks_arbiter and not goes_alone:
+            if record_needs_all(health.view, health.statuses):
+                return recovery.RECORD_NEEDS_ALL_VOTERS(module=pair.name, away=silent_voters(health.view))
+            return recovery.RECORD_UNREACHABLE(module=pair.name, cause=cause)
+    return None
+
+
+def _with_one_replica(pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool) -> Iterator[_Part]:
+    """Yield the steps that make one replica the module's data."""
+    name = pair.name
+    restores = name in choices.restore
+    obvious = _obvious_choice(pair)
+    kept = next((one for one in pair.replicas if one.node == choices.keep.get(name)), obvious)
+    if kept is None and restores:  # A backup replaces the files of both.
+        kept = min(pair.replicas, key=lambda one: one.content is ReplicaContent.NEW)
+    if kept is None:
+        nodes = [one.node for one in pair.replicas]
+        options = " or ".join(f"`--keep {name}={node}`" for node in nodes)
+        yield recovery.REPLICA_NOT_CHOSEN(module=name, nodes=nodes, options=options, may_restore=not pair.is_split)
+        return
+    kind = LossKind.BACKUP if restores else _loss_kind(pair, kept, is_obvious=kept is obvious, goes_alone=goes_alone)
+    if kind:
+        yield _loss(pair, kept, kind)
+    for other in pair.replicas:
+        if other is not kept and kept is not obvious and other.content is not ReplicaContent.NEW:
+            yield from _give_up(name, other)
+    yield from _prepare(pair, kept, restores=restores)
+    if not kept.is_primary:
+        accept = _ACCEPT.get(kept.content, "stale" if kind or kept.lacks_record else "")
+        yield RecoveryAction(RecoveryVerb.PROMOTE, kept.node, name, accept)
+
+
+def _obvious_choice(pair: PairLeft) -> ReplicaLeft | None:
+    """Return the replica that is sound, and lacks nothing that the other one here could have."""
+    if pair.is_split:
+        return None
+    known = [one for one in pair.replicas if one.content is not ReplicaContent.NEW]
+    if len(known) == 1:
+        return known[0] if known[0].content in (ReplicaContent.CONSISTENT, ReplicaContent.REVERTIBLE) else None
+    if any(one.mirror.get("promotion_refused") and not (one.is_stale or one.lacks_record) for one in known):
+        return None  # Such as after a failed verify: generations do not show which is right.
+    newest = (one for one in known if one.mirror.get("newer") in ("this", "neither"))
+    return max(newest, key=_served_last, default=None)
+
+
+def _served_last(replica: ReplicaLeft) -> bool:
+    return any(entry["node"] == replica.mirror["node"] for entry in replica.mirror["history"][-1:])
+
+
+def _loss_kind(pair: PairLeft, kept: ReplicaLeft, *, is_obvious: bool, goes_alone: bool) -> LossKind | None:
+    """Return what going on with `kept` loses. None: nothing, or the register would refuse the promotion."""
+    if kept.content in _LOSSES:
+        return _LOSSES[kept.content]
+    if not is_obvious:
+        return LossKind.OTHER_SIDE
+    if kept.is_stale:
+        return LossKind.STALE
+    if not pair.absent and all(one.content is ReplicaContent.CONSISTENT for one in pair.replicas):
+        return None
+    is_unguarded = goes_alone or kept.mirror["arbiter"] == "operator"
+    return LossKind.POSSIBLE if is_unguarded or kept.mirror.get("promotion_refused") else None
+
+
+def _loss(pair: PairLeft, kept: ReplicaLeft, kind: LossKind) -> DataLoss:
+    return DataLoss(pair.name, kind, kept.node, next(node for node in pair.nodes if node != kept.node))
+
+
+def _give_up(module: str, replica: ReplicaLeft) -> Iterator[RecoveryAction]:
+    if replica.is_primary:
+        yield RecoveryAction(RecoveryVerb.STOP, replica.node, module)
+        yield RecoveryAction(RecoveryVerb.DEMOTE, replica.node, module)
+    # While the brain is split, this starts nothing. After the give-up, no later plan would know that it is due.
+    if replica.is_primary or (replica.mirror.get("split") and not replica.module["wanted"]):
+        yield RecoveryAction(RecoveryVerb.START, replica.node, module)
+    yield RecoveryAction(RecoveryVerb.GIVE_UP, replica.node, module)
+
+
+def _prepare(pair: PairLeft, kept: ReplicaLeft, *, restores: bool) -> Iterator[RecoveryAction]:
+    """Yield what must precede a promotion. A standby must not take over with half a backup either."""
+    for one in pair.replicas:
+        if restores and not one.mirror.get("restoring"):
+            yield RecoveryAction(RecoveryVerb.BEGIN_RESTORE, one.node, pair.name)
+    if not kept.module["wanted"]:
+        yield RecoveryAction(RecoveryVerb.START, kept.node, pair.name)

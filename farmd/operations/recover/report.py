@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Words what is left, a plan, and what remains to be done, for people and for `--json`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict
+from datetime import datetime
+from typing import Any
+
+from farmd.base.phrases import duration, listed
+from farmd.base.terminal import printable
+from farmd.findings.catalogue.recovery import RESTORE_UNFINISHED
+from farmd.findings.replicas import ReplicaContent, ReplicaLeft, pairs_left
+from farmd.findings.verdict import HealthVerdict
+from farmd.operations.recover.plan import LossKind, RecoveryAction, RecoveryPlan, RecoveryVerb, missing_nodes
+
+LastWrites = Mapping[tuple[str, str], str | None]
+"""By module and node: when a file of that replica was last written, in RFC 3339."""
+
+_ACTIONS = {
+    RecoveryVerb.ALONE: "Let {node} serve without the missing votes",
+    RecoveryVerb.STOP: "Stop {module} on {node}; its clients lose their connections",
+    RecoveryVerb.DEMOTE: "End the role of {node} as primary of {module}",
+    RecoveryVerb.GIVE_UP: "Give up the replica of {module} on {node}; a resync overwrites it",
+    RecoveryVerb.START: "Allow {module} to run on {node}",
+    RecoveryVerb.PROMOTE: "Make {node} the primary of {module}",
+    RecoveryVerb.BEGIN_RESTORE: "Keep {module} from starting on {node} until you have restored the backup",
+    RecoveryVerb.END_RESTORE: "Let {module} use the restored files on {node}",
+}
+_LOSSES = {
+    LossKind.POSSIBLE: "whatever {other} wrote without {kept}. That is nothing if they were in sync to the end, which "
+    "farmd cannot tell",
+    LossKind.STALE: "everything that {other} wrote after {kept} fell behind",
+    LossKind.REVERTED: "everything that {other} wrote after {kept} fell behind. {kept} returns to its state from "
+    "before the resync",
+    LossKind.MIXED: "what the resync had not yet brought to {kept}. Its files mix old and new, so they may be corrupt "
+    "even if the application starts",
+    LossKind.OTHER_SIDE: "everything that only {other} has. To save it, first copy the files of {other}",
+    LossKind.NEW_FILES: "everything that is not in the files on {kept}. A newly installed database has new dates, but "
+    "no data",
+    LossKind.BACKUP: "everything that was written after your backup",
+}
+_CONTENTS = {
+    ReplicaContent.CONSISTENT: "consistent",
+    ReplicaContent.REVERTIBLE: "half-synced, with its last consistent state kept",
+    ReplicaContent.MIXED: "half-synced, so it may be corrupt",
+    ReplicaContent.NEW: "new, restored or given up",
+    ReplicaContent.UNKNOWN: "its mirror does not answer",
+}
+
+
+def action_text(action: RecoveryAction) -> str:
+    """Return the step as a sentence."""
+    return _ACTIONS[action.verb].format(**asdict(action))
+
+
+def plan_data(health: HealthVerdict, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
+    """Return the plan, and the facts that it rests on."""
+    missing = missing_nodes(health)
+    return {
+        "nodes": [
+            {"name": one["name"], "voter": one["voter"], "missing": one["name"] in missing}
+            for one in health.view["members"]
+        ],
+        "replicas": [
+            _replica_data(pair.name, one, last_writes.get((pair.name, one.node)))
+            for pair in pairs_left(health.view, health.statuses)
+            for one in pair.replicas
+        ],
+        "actions": [{**asdict(one), "text": action_text(one)} for one in plan.actions],
+        "losses": [{**asdict(one), "text": _LOSSES[one.kind].format(**asdict(one))} for one in plan.losses],
+        "must_be_off": list(plan.must_be_off),
+        "obstacles": [one.as_problem() for one in plan.obstacles],
+    }
+
+
+def _replica_data(module: str, replica: ReplicaLeft, last_write: str | None) -> dict[str, Any]:
+    if replica.content is ReplicaContent.REVERTIBLE and (snapshot := replica.mirror.get("snapshot")):
+        last_write = snapshot["at"]
+    return {
+        "module": module,
+        "node": replica.node,
+        "content": replica.content,
+        "primary": replica.is_primary,
+        "stale": replica.is_stale or replica.mirror.get("newer") == "peer",
+        "split": bool(replica.mirror.get("split")),
+        "record_lost": replica.lacks_record,
+        "generation": replica.mirror.get("generation"),
+        "last_write": last_write,
+        "paths": list(replica.mirror.get("copies", {}).values()),
+    }
+
+
+def plan_text(data: Mapping[str, Any], now: datetime) -> str:
+    """Return what `plan_data` says, for people."""
+    nodes = data["nodes"]
+    up = listed([one["name"] for one in nodes if not one["missing"]])
+    missing = listed([one["name"] for one in nodes if one["missing"]])
+    votes = [not one["missing"] for one in nodes if one["voter"]]
+    left = [f"{up}, with {sum(votes)} of {len(votes)} votes" + (f". Missing: {missing}" if missing else "")]
+    left += (line for one in data["replicas"] for line in _replica_lines(one, now))
+    losses = [f"{one['module']}: {one['text']}" for one in data["losses"]]
+    sections = {
+        "What is left": left,
+        "What recover would do": [f"{at}. {one['text']}" for at, one in enumerate(data["actions"], start=1)],
+        "What would be lost": losses or ["Nothing"] * bool(data["actions"]),
+        "What must be switched off": [listed(data["must_be_off"])] * bool(data["must_be_off"]),
+        "What it cannot do yet": [f"{one['text']}. {one['next_step']}" for one in data["obstacles"]],
+    }
+    return "\n".join(section(title, lines) for title, lines in sections.items() if lines)
+
+
+def _replica_lines(replica: Mapping[str, Any], now: datetime) -> Iterator[str]:
+    marks = {"primary": "primary", "stale": "stale", "split": "split brain", "record_lost": "unknown to the voters"}
+    facts = [_CONTENTS[replica["content"]], *(words for key, words in marks.items() if replica[key])]
+    if at := replica["last_write"]:
+        age_s = round((now - datetime.fromisoformat(at)).total_seconds())
+        facts.append(f"last written {duration(age_s)} ago ({at})")
+    yield f"{replica['module']} on {replica['node']}: {', '.join(facts)}"
+    if replica["split"] or replica["content"] is not ReplicaContent.CONSISTENT:
+        yield from (f"  files in {path}" for path in replica["paths"])
+
+
+def section(title: str, lines: list[str]) -> str:
+    """Return indented lines under a title."""
+    return "\n  ".join([f"{title}:", *map(printable, lines)])
+
+
+def remaining_steps(health: HealthVerdict) -> Iterator[str]:
+    """Yield what people must still do until the next failure would be survived."""
+    missing = missing_nodes(health)
+    pairs = list(pairs_left(health.view, health.statuses))
+    for pair in pairs:
+        if pair.primary and pair.primary.mirror.get("restoring"):
+            directories = [one["path"] for one in pair.primary.mirror["directories"]]
+            yield f"On {pair.primary.node}: {RESTORE_UNFINISHED(module=pair.name, directories=directories).remedy}"
+    members = len(health.view["members"])
+    for at, node in enumerate(missing):
+        still_missing = len(missing) - at
+        options = " --force" * (still_missing > 1) + " --alone" * (2 * still_missing >= members)
+        yield f"Start {node}. If it is lost for good, run `farmctl replace {node}{options}`"
+    for pair in pairs:
+        stopped = [one.node for one in pair.replicas if not one.module["wanted"]]
+        if pair.primary:
+            yield from (f"Run `farmctl --node {node} module start {pair.name}`" for node in stopped)
+            for node in pair.absent:
+                yield f"If {node} returns with writes of its own to {pair.name}, run `farmctl recover` again"
+    if not health.is_healthy:
+        yield "Run `farmctl status --wait`: it returns when the next failure would be survived"
