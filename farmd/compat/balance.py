@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the members that could not read the keys `balance` and `access_log`: release f4aa1ade does not know them."""
+"""Finds the members that could not read the keys `balance`, `access_log` and `trial`: release f4aa1ade lacks them."""
 
 from __future__ import annotations
 

@@ -11,6 +11,7 @@ from enum import StrEnum, auto
 from typing import TYPE_CHECKING
 
 from farmd.findings.serving import Serving
+from farmd.findings.trials import failure_of
 from farmd.model.nodes import SILENT, MemberState, Quorum, Role
 
 if TYPE_CHECKING:
@@ -91,4 +92,4 @@ def _has_trouble(service: Serving) -> bool:
     if any(one.get("has_failover_trouble") or one.get("has_disk_trouble") for one in service.replicas.values()):
         return True
     trials = (one["trial"] for one in service.modules.values() if one["state"] == "SECOND" and "trial" in one)
-    return not all(trial["good"] for trial in trials)
+    return any(map(failure_of, trials))

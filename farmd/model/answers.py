@@ -208,6 +208,10 @@ class TrialData(TypedDict):
     """What came of it, as a sentence that begins with the module's name."""
     running: bool
     """Another trial is running now."""
+    passed_at: NotRequired[str]  # The end of the last one that was good; empty if none was.
+    failure: NotRequired[str]  # Why the standby would not serve. Empty also if a trial could only not be made.
+    automatic: NotRequired[bool]  # The module has trial = "auto".
+    impossible: NotRequired[str]  # Why the module can have no trial.
 
 
 class ModuleData(TypedDict):

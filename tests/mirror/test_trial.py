@@ -8,7 +8,6 @@ import filecmp
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -22,21 +21,21 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.files.handles import scoped
+from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import opened, request_line
-from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.mirror.node import trial
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
-from farmd.mirror.node.sandbox import Sandbox
-from farmd.modules.catalogue import trial_script
+from farmd.sandbox.job import SandboxJob
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.power import Disk
-from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
 from tests.mirror.test_sharing import Xfs
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -47,7 +46,7 @@ LOOK = """\
 read a <a; read b <b
 echo mine >a
 cat /proc/net/dev
-touch /etc/farmd-trial 2>/dev/null && exit 3
+touch /etc/farmd-trial || exit 3
 (sleep 600 &)
 echo "$a $b"
 """
@@ -113,6 +112,7 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
             assert max(took) < DEADLINE_S / 10, "the primary's writes go on"
         seen = (nodes.two.state / "m/trial.log").read_text()
         assert re.findall(r"(\w+):", seen) == ["lo"], "there is no other network"
+        assert not Path("/etc/farmd-trial").exists()
         equal(nodes)
 
         # Killed at any moment, it leaves a clone that the next run throws away.
@@ -129,10 +129,16 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
         assert (told["good"], told["said"]) == (False, "the trial: it was interrupted")
 
         told = result(nodes.two, want(nodes.two, "no first line with #!"))
-        assert re.fullmatch(r"the sandbox cannot run the script: /tmp/trial-\w+: Exec format error", told["said"])
+        assert re.fullmatch(r"the sandbox cannot run the script: /run/farmd/trial: Exec format error", told["said"])
+
+        # It ends when the replica is no standby in sync any more.
+        process = want(nodes.two, "#!/bin/sh\ntouch begun; exec sleep 600\n")
+        nodes.two.wait("the script runs", lambda _: (place / "farmd-clone/begun").exists())
+        nodes.one.ctl("swap")
+        assert "the standby is needed" in result(nodes.two, process)["said"]
 
         # A primary is not tried.
-        assert "not in sync with a primary" in result(nodes.one, want(nodes.one, LOOK))["said"]
+        assert "not in sync with a primary" in result(nodes.two, want(nodes.two, LOOK))["said"]
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["between two rounds", "before the sandbox starts"])
@@ -164,10 +170,10 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
         clones[0].copy_changes()
         return 0
 
-    def sandbox(*arguments: Any) -> Sandbox:
+    async def sandbox(job, log, run=trial._run_sandbox):
         if is_late:
             act()
-        return Sandbox(*arguments)
+        return await run(job, log)
 
     with TemporaryDirectory() as name:
         top, data, roots = Path(name), Path(name, "home/data"), Path(name, "roots/file")
@@ -177,18 +183,22 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
             file.write_text("untouched")
         subprocess.run(["chown", "-R", "nobody", data.parent], check=True)
         monkeypatch.setattr(trial, "_clone_one_moment", two_rounds)
-        monkeypatch.setattr(trial, "Sandbox", sandbox)
+        monkeypatch.setattr(trial, "_run_sandbox", sandbox)
+        monkeypatch.setattr(trial, "_watch", lambda *_: asyncio.Event().wait())
+        monkeypatch.setattr(Line, "connect", AsyncMock(return_value=Mock(listen=AsyncMock())))
         monkeypatch.setattr(trial, "backing", lambda *_: data)
         config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
         with suppress(FarmError, OSError):
-            trial._run_trial(top, config, TrialRequest("#!/bin/sh\necho trial >file\n", 60, {}))
+            asyncio.run(
+                trial._run_trial(top, config, SandboxJob(TrialRequest("#!/bin/sh\necho trial >file\n", 60, {})))
+            )
 
         assert roots.read_text() == "untouched"
 
 
-@pytest.mark.parametrize("disk", [Disk, Xfs])
+@pytest.mark.parametrize(("disk", "options"), [(Disk, "--image 128M"), (Xfs, "--image 128M"), (Disk, "")])
 @rotates
-def test_a_clone_of_an_image_has_all_that_was_synced_until_one_moment(disk: type[Disk]) -> None:
+def test_a_clone_has_all_that_was_synced_until_one_moment(disk: type[Disk], options: str) -> None:
     """Somebody writes each number to the next of 64 places in a file. A clone of two times has a gap in its numbers."""
     places, apart, ended = 64, 1 << 18, threading.Event()
     look = f"""#!/bin/sh
@@ -202,7 +212,7 @@ echo mine >ring; sync ring
             os.pwrite(fd, b"%09d\n" % number, number % places * apart)
             os.fdatasync(fd)
 
-    with TwoNodes("mti", "--image", "128M", disks={2: "512M"}, disk=disk) as nodes:
+    with TwoNodes("mti", *options.split(), disks={2: "512M"}, disk=disk) as nodes:
         begin(nodes)
         (nodes.one.data / "ring").write_bytes(os.urandom(places * apart))
         with scoped(os.open(nodes.one.data / "ring", os.O_RDWR)) as fd, ThreadPoolExecutor(1) as writer:
@@ -232,7 +242,16 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
                 if is_first:
                     then()
 
-        asyncio.run(trial._clone_one_moment(two.state / "m", [Overtaken(two.data, two.home / name)]))
+        async def with_agent():
+            line = await Line.connect(two.state / "m" / SOCKET, "the agent")
+            listening = asyncio.create_task(line.listen(lambda _: None))
+            try:
+                await trial._clone_one_moment(line, [Overtaken(two.data, two.home / name)])
+            finally:
+                line.close()
+                listening.cancel()
+
+        asyncio.run(with_agent())
         return two.home / name / IMAGE_FILE
 
     def change() -> None:
@@ -254,39 +273,3 @@ def test_what_changes_in_an_image_after_the_first_round_is_cloned_or_ends_the_tr
             subprocess.run(["fsfreeze", "-u", one.data], check=False)
         with pytest.raises(Refused, match="a resync has changed it"):
             clone("compared", then=resync)
-
-
-@rotates
-def test_postgresql_starts_on_a_clone_while_the_primary_commits() -> None:
-    with TwoNodes("mtd") as nodes:
-        sockets = nodes.base / "sockets"
-        sockets.mkdir()
-        shutil.chown(sockets, "postgres")
-        begin(nodes)
-        data = nodes.one.data
-        shutil.chown(data, "postgres", "postgres")
-        data.chmod(0o700)
-        as_postgres(postgres_programs() / "initdb", "-D", data, "--no-sync", "-A", "trust")
-        with postgres(data, sockets) as programs:
-            psql = [programs / "psql", "-h", sockets, "-AtXc"]
-            as_postgres(*psql, "CREATE TABLE t AS SELECT now() AS at, n FROM generate_series(1, 1000) n")
-            told = result(nodes.two, want(nodes.two, trial_script(["postgresql@15-main"])))
-            assert told["good"], told
-            assert re.match(r"3 databases, newest commit 2\d{3}-", told["said"])
-            asked = {"TRIAL_QUERY": "SELECT count(*) FROM t"}
-            told = result(nodes.two, want(nodes.two, trial_script(["postgresql"]), **asked))
-            assert (told["good"], told["said"]) == (True, "1000")
-            as_postgres(*psql, "INSERT INTO t SELECT now(), 0")
-        # The trial reads the real settings, but its query needs neither their port nor their permission.
-        (data / "postgresql.auto.conf").write_text("port = 5544\n")
-        (data / "admins").write_text("postgres\n")
-        for rules, is_good in (("local all all trsut\n", False), ("", False), ("local all @admins reject\n", True)):
-            (data / "pg_hba.conf").write_text(rules)
-            told = result(nodes.two, want(nodes.two, trial_script(["postgresql"])))
-            assert (told["good"], "pg_hba.conf" in told["said"]) == (is_good, not is_good), told
-        # A replica that no server can start is found out before it is needed.
-        nodes.one.ctl("verify")
-        (data / "global/pg_control").write_bytes(bytes(8192))
-        nodes.two.wait_in_sync()
-        told = result(nodes.two, want(nodes.two, trial_script(["postgresql"])))
-        assert (told["good"], "FATAL" in told["said"]) == (False, True), told

@@ -107,9 +107,9 @@ def _frozen_reads(it: Victims, node: str) -> None:
 def _trial(it: Victims, node: str) -> None:
     """The other node starts it on a clone of its replica. That harms nobody, and leaves nothing."""
     said = must(it.lab, node, "farmctl", "drill", "db", "--standby")
-    assert "3 databases, newest commit 2" in said, said
-    left = must(it.lab, other(node), "sh", "-c", "ls -A /var/lib/postgresql/15 /etc")
-    assert "farmd-trial" not in left, left
+    assert "databases: 2, tables: " in said, said
+    look = ("ls", "-A", "/var/lib/postgresql/15", "/etc/postgresql/15")  # An automatic trial may follow at once.
+    Farm(it.lab).wait("no clone is left", lambda: "farmd-trial" not in must(it.lab, other(node), *look), seconds=120)
 
 
 HARMS = harms.HARMS | {"waiting": _waiting, "frozen-reads": _frozen_reads, "trial": _trial}

@@ -61,7 +61,7 @@ def redis(lab: Lab, command: str) -> str:
     return lab.exec("client1", f"{REDIS} {command}".split()).stdout.strip()
 
 
-def test_what_a_child_writes_elsewhere_is_an_error_until_it_is_declared_local(lab: Lab) -> None:
+def test_what_a_child_writes_elsewhere_is_a_warning_until_it_is_declared_local(lab: Lab) -> None:
     wait_healthy(lab)
     must(lab, "node1", "install", "-d", "-o", "postgres", "/srv/export", "/srv/own")
     must(lab, "node1", "runuser", "-u", "postgres", "--", "sh", "-c", "date >/srv/own/not-the-service")
@@ -70,10 +70,10 @@ def test_what_a_child_writes_elsewhere_is_an_error_until_it_is_declared_local(la
     problem = wait_for(lab, "writes-not-mirrored", lambda: sql(lab, export))
 
     assert problem["values"]["options"] == "--add-directory /srv/export"
-    assert_all_fail(lab, "db", "/srv/export", "drain node1", "--node node1 switchover db")
+    assert "/srv/export" in must(lab, "node2", "farmctl", "status", "--wait")
     must(lab, "node1", "sed", "-i", '1i local = ["/srv/export"]', "/etc/farmd/modules/db/module.toml")
     must(lab, "node1", "farmctl", "apply")
-    wait_healthy(lab)
+    assert "/srv/export" not in must(lab, "node1", "farmctl", "status", "--wait")
 
 
 def test_a_sandboxed_service_is_watched_too(lab: Lab) -> None:

@@ -62,7 +62,7 @@ def test_status_names_a_typo_in_module_toml_and_a_stopped_module(lab: Lab) -> No
     edit = "sed -i s/={}/={}/ /etc/farmd/modules/db/module.toml && farmctl apply"
 
     must(lab, here, "sh", "-c", edit.format("1min", "1mni"))
-    wait_said(lab, here, "would not start again", "1mni")
+    wait_said(lab, here, "did not work on a clone", "1mni")
     must(lab, here, "sh", "-c", edit.format("1mni", "2min"))
 
     for node in (other(here), here):

@@ -53,7 +53,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.activitylog": _MIRROR | {"mirror.datapath"},
     "mirror.resync": _MIRROR | {"mirror.datapath", "mirror.activitylog"},
     "mirror.node": _MIRROR
-    | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers"},
+    | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
+    "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
     "sync": COMMON | {"channel", "client", "trees"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
@@ -76,7 +77,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "daemon.network": _RUNTIME | {"trace"},
     "daemon.mirrors": _RUNTIME,
     "daemon.membership": _RUNTIME | {"daemon.changes"},
-    "daemon.modules": _BELOW_MODULES | {"checks"},
+    "daemon.modules": _BELOW_MODULES | {"checks", "sandbox"},
     "daemon.admin": _BELOW_MODULES | {"daemon.modules", "operations"},
     "daemon": _BELOW_MODULES | {"daemon.api", "daemon.membership", "daemon.modules", "daemon.admin"},
     # A frozen daemon cannot say how its lease stands, so the lab also looks at what is pinned.

@@ -39,7 +39,8 @@ def drill(
     the application did not answer.
 
     With --standby clients notice nothing. The other node starts the application on a clone of its replica, without a
-    network. That node tests whether the application answers, and then deletes the clone.
+    network. That node tests whether the application answers, and then deletes the clone. A module with
+    trial = "auto" does this by itself.
     """
     client = session.client()
     if not yes and not standby:
@@ -47,6 +48,8 @@ def drill(
     seen = client.events(-1, 1).data["events"]
     last = seen[-1]["id"] if seen else 0
     client.drill(module, standby=standby)
+    if standby:
+        note("farmctl: the standby clones its replica and reads the data, so this takes longer with more data")
     try:
         _print_result(session, module, last)
     except KeyboardInterrupt:
@@ -60,7 +63,8 @@ def _print_result(session: Session, module: str, last: int) -> None:
     while True:
         for event in client.events(last, wait_s=_WAIT_S).data["events"]:
             last = event["id"]
-            if event["type"] in (*_GOOD, *_BAD) and event["data"]["module"] == module:
+            is_result = event["type"] in (*_GOOD, *_BAD) and not event["data"].get("automatic")
+            if is_result and event["data"]["module"] == module:
                 if event["type"] in _BAD:
                     raise DRILL_ENDED_BADLY.error(module=module, cause=event["text"])
                 session.emit("Drill", event["data"], event["text"])

@@ -19,7 +19,9 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.findings.causes import root_causes
 from farmd.findings.service_table import service_table
+from farmd.findings.trials import drill_summary, failure_of
 from farmd.findings.verdict import HealthVerdict, is_explained, verdict
+from farmd.model.answers import ModuleData
 from farmd.model.nodes import Role
 from farmd.operations.pairs import modules_of
 from farmd.operations.progress import Progress, Steps, wait
@@ -154,11 +156,18 @@ def render(answer: Answer[FarmStatus], style: Style, said: Said | None = None) -
     drills = [one for one in status.get("drills", []) if one["module"] in here]
     blocks += [f"{one['text']}, {age(one['at'], now)} ago" for one in drills]
     mine = ((one["name"], answer.node, one) for one in status.get("modules", []))
-    for _, node, module in (*mine, *modules_of(status, said or {})):
-        trial = None if isinstance(module, str) else module.get("trial")
-        if trial and trial["at"] and trial["good"]:  # A failed trial is among the problems.
-            blocks.append(f"{node}: {trial['text']}, {age(trial['at'], now)} ago")
+    modules = [(node, one) for _, node, one in (*mine, *modules_of(status, said or {})) if not isinstance(one, str)]
+    blocks.append("\n".join(line for node, one in modules for line in _standby_drill(node, one, now)))
     return "\n\n".join(block for block in blocks if block)
+
+
+def _standby_drill(node: str, module: ModuleData, now: str) -> Iterator[str]:
+    """When a standby last passed its drill, and the last result unless that is among the problems."""
+    if summary := drill_summary(module, lambda at: f"{age(at, now)} ago"):
+        yield f"{node}: {summary}"
+        trial = module["trial"]
+        if trial["at"] and (trial["good"] or not (failure_of(trial) or trial.get("automatic"))):
+            yield f"  {trial['text']}"
 
 
 def _services(health: HealthVerdict, style: Style) -> str:

@@ -306,6 +306,7 @@ class ModuleFile(Table):
     default_primary: str = ""
     standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
     disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
+    trial: Annotated[str, choice(str, ("auto", "manual"))] = "manual"
     trial_at: Annotated[str, Field(pattern=r"^(([01]\d|2[0-3]):[0-5]\d)?$")] = ""
     floating: bool = False
     priorities: dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]] = Field(default={})

@@ -23,7 +23,7 @@ STANDBY = ("start_second", "stop_second")
 CALLED = {
     ModuleMode.FARM: _ALWAYS,
     ModuleMode.LIGHT: ("start_prim", "stop_prim", "start_sec", "stop_sec", *_ALWAYS),
-    ModuleMode.MIRROR: ("start_prim", "stop_prim", *STANDBY, *_ALWAYS, "trial"),
+    ModuleMode.MIRROR: ("start_prim", "stop_prim", *STANDBY, *_ALWAYS, "trial", "trial_query"),
 }
 """The scripts that farmd calls by their names."""
 _ANY_MODE = sorted({name for names in CALLED.values() for name in names})

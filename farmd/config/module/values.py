@@ -304,7 +304,7 @@ class PairConfig:
     works_in: str = ""
     """Where the first service works, if it works with its data. Elsewhere it has other data, and must not serve."""
     trial_at: str = ""
-    """`03:30`: the time of day at which the standby starts the application on a clone of its replica; empty: never."""
+    """`03:30`: the time of day at which the standby starts the application on a clone of its replica."""
     image_bytes: int = 0
     """The first directory is in image mode, in an image of this size; 0: all are in file mode."""
     standby_timeout_s: float = 0.0
@@ -315,6 +315,8 @@ class PairConfig:
     group_ids: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     local: tuple[str, ...] = ()
     """What the application writes or reads outside `directories`, and does not need on the other node."""
+    tries_standby: bool = False
+    """The standby tries the application by itself: after each change, and daily."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -124,6 +124,7 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "mirror_port": (pair.port, MIRROR_PORT),
         "takeover": (TAKEOVERS[not pair.by_itself], TAKEOVERS[0]),
         "default_primary": (pair.default_primary, ""),
+        "trial": ("auto" if pair.tries_standby else "manual", "manual"),
         "trial_at": (pair.trial_at, ""),
         "standby_timeout": (_duration(pair.standby_timeout_s), _duration(0)),
         "disk_timeout": (_duration(pair.disk_timeout_s), _duration(0)),

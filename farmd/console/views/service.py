@@ -15,6 +15,7 @@ from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vot
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
 from farmd.findings.service_table import NodeStanding
 from farmd.findings.serving import is_about_rule
+from farmd.findings.trials import drill_summary, failure_of
 from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
@@ -246,13 +247,20 @@ def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
 def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
     """The last drill that each node has led, and how the last start on a clone of each replica went; newest first."""
     drills = [drill for said in seen.everybody() for drill in said.get("drills", [])]
-    found = [(one["at"], one["good"], one["text"]) for one in drills if one["module"] == service.name]
-    for member in seen.nodes:
-        module = seen.module(service.name, member["name"])
-        if module is not None and (trial := module.get("trial")) and trial["at"]:
-            found.append((trial["at"], trial["good"], f"{member['name']}: {trial['text']}"))
-    newest = sorted(found, reverse=True)[:_TAKEOVERS]
-    return [{"when": moment(at, seen.at), "good": good, "text": seen.sentence(text)} for at, good, text in newest]
+    found = [
+        (one["at"], "good" if one["good"] else "bad", one["text"]) for one in drills if one["module"] == service.name
+    ]
+    summaries = []
+    for node, module in ((one["name"], seen.module(service.name, one["name"])) for one in seen.nodes):
+        if module is None or (trial := module.get("trial")) is None:
+            continue
+        tone = "bad" if failure_of(trial) else "good" if trial["good"] and trial["at"] else "warn"
+        if trial["at"]:
+            found.append((trial["at"], tone, f"{node}: {trial['text']}"))
+        if summary := drill_summary(module, lambda at: f"({moment(at, seen.at)})"):
+            summaries.append(("", tone, f"{node}: {summary}"))
+    rows = summaries + sorted(found, reverse=True)[:_TAKEOVERS]
+    return [{"when": at and moment(at, seen.at), "tone": tone, "text": seen.sentence(text)} for at, tone, text in rows]
 
 
 def checks(seen: Seen, service: Service) -> list[tuple[str, CheckData, Curve | None]]:

@@ -41,6 +41,7 @@ from farmd.findings.catalogue.admin import (
     DRILL_TIMED_OUT,
     STANDBY_HAS_ERROR,
 )
+from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.events import ModuleEventType
@@ -134,9 +135,10 @@ class Drills(Controller):
             raise DRILL_RUNNING.error(module=module, running=self._asked.module)
 
     async def _refuse_known_errors(self, module: str, standby: str) -> None:
-        """Raises Refused if the standby has an error of the module. A trial has no network, so it might pass."""
+        """Raises Refused if the standby has an error of the module that a trial cannot find, such as a firewall."""
         for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
-            if problem.get("module") == module and problem["severity"] == "error":
+            is_error = problem.get("module") == module and problem["severity"] == "error"
+            if is_error and not STANDBY_TEST_FAILED.matches(problem):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:

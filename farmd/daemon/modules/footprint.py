@@ -54,6 +54,7 @@ class InstallationData(TypedDict):
     """kind ModuleInstallation: what a node has of a module outside its mirror."""
 
     settings: dict[str, str]  # A digest for each file.
+    package_settings: NotRequired[dict[str, str]]  # Those that packages list. Release f4aa1ade lacks them.
     packages: dict[str, str]  # The version of each.
     updating: NotRequired[bool]  # A package manager works on them now.
 
@@ -131,7 +132,7 @@ class FootprintMonitor(Controller):
     @property
     def findings(self) -> list[Finding]:
         """What the last checks have found, the gravest first."""
-        return [*self._here, *self._there]
+        return sorted([*self._here, *self._there], key=lambda one: one.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
         """What the other node has; None if it does not say, as one of release 80bd2e1d does not."""
@@ -259,7 +260,9 @@ async def installation(config: ModuleConfig) -> InstallationData:
     patterns = [one for unit in config.services for one in await _settings_places(unit, scope.mirrored)]
     settings = await writes.ask(settings_files.__name__, json.dumps(asdict(scope)), *patterns) if patterns else {}
     return InstallationData(
-        settings=settings, packages=await dpkg.versions(await dpkg.packages_of(config.services, ()))
+        settings=settings,
+        package_settings=await settings_files.ask_packaged(scope, catalogue.without_template(config.services)),
+        packages=await dpkg.versions(await dpkg.packages_of(config.services, ())),
     )
 
 
@@ -275,6 +278,9 @@ async def _settings_places(unit: str, mirrored: Sequence[str]) -> list[str]:
 def compared(ours: InstallationData, theirs: InstallationData, module: str, me: str, peer: str) -> list[Finding]:
     """How the standby differs. A package that only one node has may be another major version that nothing uses."""
     here, there = ours["settings"], theirs["settings"]
+    if "package_settings" in ours and "package_settings" in theirs:
+        here = here | ours["package_settings"]
+        there = there | theirs["package_settings"]
     found = []
     if files := sorted(path for path in here.keys() | there.keys() if here.get(path) != there.get(path)):
         found.append(STANDBY_SETTINGS_DIFFER(module=module, files=files[:_MOST_SHOWN], primary=me, standby=peer))

@@ -204,7 +204,10 @@ class ModuleManager(Controller):
         if has_owner and supervisor.config.agents:
             self._agents[name] = OcfAgents(config, supervisor, self._engine, self._nodes, self._daemon.emit)
         if (mirror := mirror_of(config, supervisor.config, keys)) is not None and self.mirrors is not None:
-            self._trials[name] = StandbyTrial(supervisor, self.mirrors.folder(name), self._daemon.launcher, emit)
+            self._trials[name] = StandbyTrial(
+                supervisor, mirror, self.mirrors.folder(name), self._daemon.launcher, self._nodes, config.reached, emit
+            )
+            self._trials[name].siblings = self._trials.values()
             self._pairs[name] = PrimaryStandby(
                 config, supervisor, mirror, self._engine, eligibility, self.mirrors, self._nodes, emit, filter_
             )
@@ -254,7 +257,8 @@ class ModuleManager(Controller):
     async def refuse_data_loss(self) -> None:
         """Raises Refused if a drain of this node would move a module away from some of its data."""
         for pair in (pair for pair in self._pairs.values() if pair.can_move):
-            if pair.footprint.findings:  # New faults are seen at once, but a repair is not.
+            # New faults are seen at once, but a repair is not.
+            if any(found.kind.severity is Severity.ERROR for found in pair.footprint.findings):
                 await pair.footprint.errors(_DRAIN_CHECK_S)
             for found in pair.findings():
                 if found.kind.severity is Severity.ERROR and any(kind.matches(found) for kind in LOSES_DATA):
@@ -298,7 +302,7 @@ class ModuleManager(Controller):
                 for name, pair in self._pairs.items():
                     services = self._supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
-                    tasks.create_task(self._trials[name].run(), name=f"trials of {name}")
+                    tasks.create_task(keep_running(self._trials[name], self._daemon.emit), name=f"trials of {name}")
         finally:
             for supervisor in self._supervisors.values():
                 supervisor.end()
@@ -446,6 +450,11 @@ class ModuleManager(Controller):
             raise NOT_A_MIRROR_MODULE.error(module=name)
         return self._pairs[name]
 
+    def trial(self, name: str) -> StandbyTrial:
+        """The standby drills of a module of mode mirror. Raises Refused."""
+        self.pair(name)
+        return self._trials[name]
+
     async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
         pair, supervisor = self.pair(name), self._supervisor(name)
         if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
@@ -455,7 +464,7 @@ class ModuleManager(Controller):
             has_lease = report.has_lease
             await pair.readiness.refuse_second_primary(has_lease=has_lease, peer_has_clients=pair.peer_has_clients)
         if verb == "trial":
-            self._trials[name].begin()
+            await self._trials[name].begin()
         else:
             await (pair.swap() if verb == "swap" else pair.promote(accept, force=force))
         text = f"{_PAIR_COMMANDS[verb]}: {cause or 'somebody ordered it'}" + f" with --accept {accept}" * bool(accept)

@@ -99,7 +99,20 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         edits = [Set((key,), value) for key, value in keys.items() if value]
         data["text"] = edit(found.text, *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
+        if not _module_of(found.unit, config):
+            _propose_drills(data, wanted.other, await maybe_too_old(nodes))
     return data
+
+
+def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
+    """Let a new module's standby be tried by itself, unless there are `old` members, which could not read the key."""
+    if old:
+        data["notes"].append(
+            f"{standby} will not try the application by itself, because farmd on {listed(old)} is older or does not "
+            'answer. When all servers run this release, add `trial = "auto"` with `farmctl module edit`'
+        )
+    else:
+        data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
 
 
 def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:

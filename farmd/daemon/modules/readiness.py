@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether a module of mode `mirror` could go on on its other server. Each of the two servers checks its own side.
 
-The primary looks for data outside of the mirror, such as a tablespace that was made later, for errors in the
-application's settings, and for an application that was updated but not restarted. The secondary checks whether the
-application could start there. So people learn of these faults before the first failover.
+These are the faults that a trial (`trial`) cannot find, or not in time. The primary looks for data outside of the
+mirror, such as a tablespace that was made later, for an application that was updated but not restarted, and before a
+swap for errors in its settings. The secondary looks for a missing unit or user, and for a port that is taken.
 """
 
 from __future__ import annotations
@@ -48,9 +48,7 @@ from farmd.findings.catalogue.modules import (
     SETTINGS_INVALID,
     STANDBY_LACKS_OWNER,
     STANDBY_LACKS_SERVICE,
-    STANDBY_LACKS_USER,
     STANDBY_PORT_TAKEN,
-    STANDBY_USER_DIFFERS,
 )
 from farmd.findings.finding import Finding
 from farmd.host import datafolders, systemd
@@ -202,7 +200,7 @@ class PairReadiness(Controller):
             raise SWITCHOVER_FIREWALL.error(module=name, cause=firewall["text"], remedy=firewall["next_step"])
         with suppress(FarmError, OSError):  # Then the last check counts: a disk that hangs is a reason to swap.
             async with asyncio.timeout(_VALIDATION_S):
-                await self._check(ReplicaRole.PRIMARY)
+                await self._check_as_primary(validates=True)
         if self._held and self._needs_links:
             raise self._not_copied().variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}").as_error()
         if self._validation_error:
@@ -220,21 +218,24 @@ class PairReadiness(Controller):
 
     async def _check(self, role: ReplicaRole) -> None:
         """Renew what `status` shows and what a swap goes by."""
-        await (self._check_as_secondary() if role is ReplicaRole.SECONDARY else self._check_as_primary())
+        if role is ReplicaRole.SECONDARY:
+            await self._check_as_secondary()
+        else:
+            await self._check_as_primary(validates=not (self._config.pair and self._config.pair.tries_standby))
 
     async def _check_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
         self._show(found := await self._unfit(), "could not start on this server: ")
         return found.text if found else ""
 
-    async def _check_as_primary(self) -> None:
+    async def _check_as_primary(self, *, validates: bool) -> None:
         before = self._held
         self._held, lacking = await datafolders.ask("outside", *self._directories())
         if before and not self._held:
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         outside = self._not_copied() if self._held else self._not_here(lacking)
-        self._validation_error = None if outside else await self._wrong_settings()
+        self._validation_error = await self._wrong_settings() if validates and not outside else None
         self._show(outside or self._validation_error or await self._outdated())
 
     def _show(self, found: Finding | None, lead: str = "") -> None:
@@ -270,7 +271,7 @@ class PairReadiness(Controller):
         script = catalogue.validation_script(self._config.services)
         if not script or not systemd.present():
             return None
-        words = ["sh", "-c", script, "sh", *catalogue.changed_options(self._config.unit_settings)]
+        words = ["sh", "-c", script]
         # Without `true` the journal shows a failed unit.
         script = f"timeout {_VALIDATION_S} {shlex.join(words)} || true"
         within_s = _VALIDATION_S + _ASK_S
@@ -304,28 +305,13 @@ class PairReadiness(Controller):
         replica = next(iter(replicas.values()))
         end = await systemd.run_unconfined(["stat", "--format=%u", replica], "farmd reads the owner of a replica")
         owner = int(end.output.strip() or 0)
-        user = (await systemd.show(self._config.services[0])).user if self._config.services else ""
         pair = self._config.pair
         owner = to_local(pair.user_ids if pair else {}, user_id).get(owner, owner)
-        return whose(owner, user, self._peer, works_in=bool(pair and pair.works_in))
+        return None if is_known_user(owner) else STANDBY_LACKS_OWNER(owner=owner, primary=self._peer)
 
 
-def whose(owner: int, user: str, primary: str, *, works_in: bool) -> Finding | None:
-    """Why `user`, who runs a service, cannot open files of user number `owner`; None if nothing speaks against it.
-
-    Mirrored files keep their owner's number, but each server numbers its users in the order in which packages were
-    installed. `works_in`: the service works with these files, so it must own them.
-    """
-    if not owner or is_lent(owner):
-        return None
-    try:
-        pwd.getpwuid(owner)
-    except KeyError:
-        return STANDBY_LACKS_OWNER(owner=owner, primary=primary)
-    if not user or not works_in:
-        return None
-    try:
-        number = int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
-    except KeyError:
-        return STANDBY_LACKS_USER(user=user)
-    return None if number == owner else STANDBY_USER_DIFFERS(user=user, uid=number, owner=owner, primary=primary)
+def is_known_user(number: int) -> bool:
+    """Whether this server has a user of this number. A file server starts without its files' owners, too."""
+    with suppress(KeyError):
+        return is_lent(number) or bool(pwd.getpwuid(number))
+    return False

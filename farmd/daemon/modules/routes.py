@@ -11,7 +11,7 @@ from starlette.requests import Request
 
 from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.manager import ModuleManager
-from farmd.daemon.modules.owners import ids_here
+from farmd.daemon.modules.owners import ParentsData, ids_here, parents_here
 from farmd.daemon.modules.requests import (
     ChangePlanBody,
     ChecksBody,
@@ -89,6 +89,9 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
     async def owner_ids(_: Request, body: OwnerNamesBody) -> OwnerIdsData:
         return await ids_here(_lines(body.users), _lines(body.groups))
 
+    async def parents(_: Request, body: DirectoriesBody) -> ParentsData:
+        return await parents_here(_lines(body.directories))
+
     async def weigh(_: Request, body: DirectoriesBody) -> DirectoriesData:
         return await host.weigh(_lines(body.directories))
 
@@ -104,6 +107,7 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/directory-parents", "DirectoryParents", parents, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/owner-ids", "OwnerIds", owner_ids, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/change-plan", "MirrorChangePlan", plan_change, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/change", "MirrorChange", lambda ask: host.change_state(_name(ask))),
@@ -117,6 +121,9 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
         ApiRoute(
             "/v1/modules/{module}/installation", "ModuleInstallation", lambda ask: _installation(host, ask), least=ADMIN
         ),
+        ApiRoute(
+            "/v1/modules/{module}/stamp", "ModuleStamp", lambda ask: host.trial(_name(ask)).primary_stamp(), least=ADMIN
+        ),
         ApiRoute("/v1/modules/{module}/before-update", "Operation", lambda ask: _before_update(host, ask), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
@@ -127,8 +134,9 @@ def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
 async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
     pair = host.pair(_name(request))
     check = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
-    missing, blocked = await asyncio.gather(check, pair.readiness.blocked_mirror())
-    return ModuleFitnessData(missing=missing or host.agents_unfit(_name(request)), blocked=blocked)
+    trial = host.trial(_name(request))
+    missing, failure, blocked = await asyncio.gather(check, trial.known_failure(), pair.readiness.blocked_mirror())
+    return ModuleFitnessData(missing=missing or failure or host.agents_unfit(_name(request)), blocked=blocked)
 
 
 async def _agents(host: ModuleManager, request: Request) -> ModuleFitnessData:

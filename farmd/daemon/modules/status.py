@@ -29,8 +29,10 @@ from farmd.findings.catalogue.modules import (
     STANDBY_STOPPED,
     STANDBY_TEST_FAILED,
 )
+from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT_SERVE
 from farmd.findings.finding import Finding
-from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData
+from farmd.findings.trials import failure_of
+from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData, TrialData
 from farmd.model.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
@@ -112,12 +114,22 @@ def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool
         return STANDBY_STOPPED(module=name)
     if module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
         return _not_serving(module)
-    if "trial" in module and not module["trial"]["good"] and module["state"] == ModuleState.SECOND:
-        return STANDBY_TEST_FAILED(module=name, result=module["trial"]["text"])
+    if module["state"] == ModuleState.SECOND and "trial" in module and (found := _of_trial(name, module["trial"])):
+        return found
     failing = [check for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
     if module["wanted"] and (cause := next((one["text"] for one in failing if one["resource"] in weighted), "")):
         return (OWNER_CHECK_FAILS if module["serving"] else STANDBY_CHECK_FAILS)(module=name, cause=cause)
     return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
+
+
+def _of_trial(module: str, trial: TrialData) -> Finding | None:
+    """Only automatic trials keep their result current, so only theirs makes the cluster unhealthy."""
+    if failure := failure_of(trial):
+        kind = STANDBY_WOULD_NOT_SERVE if trial.get("automatic") else STANDBY_TEST_FAILED
+        return kind(module=module, result=failure)
+    if trial.get("automatic") and not trial["good"]:
+        return STANDBY_NOT_TRIED(module=module, result=trial["text"])
+    return None
 
 
 def _not_serving(module: ModuleData) -> Finding:

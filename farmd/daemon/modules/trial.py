@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether the standby of a module works: on its node the application starts on a clone of the replica, and answers.
 
-This happens when somebody asks, and each night if the module says at what time. `farmd.mirror.node.trial` does it, as a
-process of its own; this controller starts it, waits for the result, keeps it and logs it.
+Users know such a *trial* as a standby drill. `farmd.mirror.node.trial` does it, as a process of its own. This
+controller starts that when somebody asks or a trial is due, stops it when the standby is needed, and keeps the result.
 """
 
 from __future__ import annotations
@@ -10,142 +10,295 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import os
+import time
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
-from farmd.base.clock import seconds_until, utc_of_s, utc_text
+from farmd.base.clock import seconds_until, utc_of_s
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
-from farmd.base.net.codec import to_json
-from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
-from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
+from farmd.base.files.handles import scoped
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.net.rpc_format import opened, request_line
+from farmd.client import module_path
+from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
+from farmd.daemon.modules.trial_job import job_of
+from farmd.daemon.modules.trial_stamps import StampReader
 from farmd.daemon.runtime.controller import Controller, StepResult
-from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue.agent import STANDBY_TEST_ABORTED, STANDBY_TEST_INTERRUPTED
+from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
+from farmd.host.cgroups import ControlGroup
 from farmd.host.launch import LastingProcess, Launcher
-from farmd.mirror.connection.agent_calls import TrialRequest
+from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.model.answers import TrialData
 from farmd.model.events import ModuleEventType
-from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
+from farmd.modules.trial_record import TrialRecord
+from farmd.sandbox.job import STOP_PIPE, TrialOutcome
 
-SCRIPT = "trial"
-"""The name of the trial's script in the module's folder `bin`. Without that file, the catalogue's script is used."""
-PASSED, FAILED = ModuleEventType.TRIAL_PASSED, ModuleEventType.TRIAL_FAILED
-_POLL_S = 0.25
-_AGAIN_S = 5.0
+PASSED = ModuleEventType.TRIAL_PASSED
+FAILED = ModuleEventType.TRIAL_FAILED
 _STANDBY = (ModuleState.SECOND, Readiness.READY)
+_POLL_S = 0.25
+_POLLS_PER_LOOK = 8
+"""Asking systemd whether the trial's process lives costs more than a poll of its files."""
+_SETTLE_S = 15.0
+"""A new standby is left alone for this long: the module may be about to move back."""
+_STAMP_S = 10.0
+_LONGEST_STAMP_S = 120.0
+_STAMP_REST_FACTOR = 50
+"""Stamps that take long, as in a huge directory, are taken less often."""
+_ASK_S = 2.0
 
 
 class StandbyTrial(Controller):
     """The trials of one module on this node."""
 
     name = "trial"
-    tolerates = ()
+    every_s = 5.0
+    tolerates = (FarmError, OSError)
 
-    def __init__(self, supervisor: ModuleSupervisor, folder: Path, launcher: Launcher, emit: EmitWithCause) -> None:
-        """`folder` is the folder of the module's mirror."""
+    def __init__(
+        self,
+        supervisor: ModuleSupervisor,
+        mirror: MirrorConfig,
+        folder: Path,
+        launcher: Launcher,
+        nodes: ClusterNodes,
+        reached: Callable[[str], str],
+        emit: EmitWithCause,
+    ) -> None:
+        """`folder` is that of `mirror`. `reached` is `FarmConfig.reached`."""
         super().__init__()
-        self._supervisor, self._folder, self._launcher, self._emit_about = supervisor, folder, launcher, emit
-        self._nightly_s = math.inf
-        """When the nightly trial is due, by the event loop's clock."""
-        name = supervisor.config.name
-        unit = f"farm-trial@{name}.service"
+        config = supervisor.config
+        assert config.pair is not None
+        self._pair = config.pair
+        self._supervisor = supervisor
+        self._folder = folder
+        self._launcher = launcher
+        self._nodes = nodes
+        self._reached = reached
+        self._emit_about = emit
+        self._replicas = [(one.path, replica_path(folder, one)) for one in mirror.directories]
+        self._stamps = StampReader(config, ControlGroup(f"{supervisor.identity}-checks/stamps"))
+        unit = f"farm-trial@{config.name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
-        self._outcome = ""
-        """The last result's text, without the module's name."""
-        self._last, self._running = self._read(), self._goes_on()
+        self._file = StateFile(folder / "trials.json", TrialRecord(), _decode, _encode)
+        self._record = self._file.read()
+        self._is_running = self._goes_on() or (folder / TRIAL_RESULT).exists()
+        self._is_asked = False
+        """Somebody wants a trial that has not begun yet."""
+        self.siblings: Iterable[StandbyTrial] = ()
+        """The trials of all modules on this node. Automatic ones take turns."""
+        self._stamps_due_s = time.monotonic() + _SETTLE_S
+        self._nightly_s = math.inf
+        supervisor.subscribe(self._follow_role)
 
     @property
     def last(self) -> TrialData:
         """The result of the last trial, and whether a trial runs now."""
-        return {**self._last, "running": self._running}
+        record = self._record
+        name = self._supervisor.config.name
+        return TrialData(
+            at=utc_of_s(record.ended_s) if record.ended_s else "",
+            good=not record.misses,
+            text=record.text and f"{name} {record.text}",
+            running=self._is_running or self._is_asked,
+            passed_at=utc_of_s(record.passed_s) if record.passed_s else "",
+            failure=record.failure and f"{name} {record.failure}",
+            automatic=self._pair.tries_standby,
+            impossible=record.impossible,
+        )
 
-    def begin(self) -> None:
-        """Start a trial. Raises FarmError if this node is not a ready standby, a trial runs, or there is no script."""
-        config = self._supervisor.config
+    async def begin(self) -> None:
+        """Start a trial, in place of an automatic one, which may predate a repair. Raises FarmError."""
+        name = self._supervisor.config.name
         if self._supervisor.standing != _STANDBY:
-            raise NOT_A_STANDBY.error(module=config.name, state=self._supervisor.state)
-        if self._running:
-            raise STANDBY_TEST_RUNNING.error(module=config.name)
-        own = config.scripts / SCRIPT
-        script = own.read_text() if self._supervisor.scripts.has(SCRIPT) else catalogue.trial_script(config.services)
-        if not script:
-            raise NO_STANDBY_TEST.error(module=config.name, script=own)
-        wanted = TrialRequest(script, config.guard.script_s, self._supervisor.scripts.environment)
-        if config.pair is not None:
-            wanted = replace(wanted, user_ids=config.pair.user_ids, group_ids=config.pair.group_ids)
-        replace_file(self._folder / TRIAL_WANTED, request_line("trial", 1, to_json(wanted)))
-        self._running = True
+            raise NOT_A_STANDBY.error(module=name, state=self._supervisor.state)
+        with suppress(OSError):  # The trial reports that.
+            await job_of(self._supervisor, self._reached)
+        if self._is_asked or (self._is_running and not self._record.is_automatic):
+            raise STANDBY_TEST_RUNNING.error(module=name)
+        self._is_asked = True
         self.wake()
 
-    async def step(self) -> StepResult:
-        """Finish a trial that was asked for, is due tonight, or was left by a crash."""
-        now_s, pair = asyncio.get_running_loop().time, self._supervisor.config.pair
-        if now_s() >= self._nightly_s and not self._goes_on():
-            self._begin_nightly()
-        self._nightly_s = math.inf
-        if self._goes_on():
-            await self._finish()
-        if self._goes_on():
-            return StepResult(again_s=_AGAIN_S)
-        if pair is None or not pair.trial_at:
-            return StepResult()
-        left_s = seconds_until(pair.trial_at, datetime.now().astimezone())
-        self._nightly_s = now_s() + left_s
-        return StepResult(again_s=left_s + 1.0)  # The timer may fire early: make sure that the minute has begun.
+    async def known_failure(self) -> str:
+        """Return why the last trial failed, if nothing has changed since; else ""."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ASK_S):
+                record = self._record
+                if self._pair.tries_standby and record.failure and not record.has_changed(await self._take_stamps()):
+                    return f"it {record.failure} (`farmctl drill {self._supervisor.config.name} --standby` tries again)"
+        return ""
 
-    def _begin_nightly(self) -> None:
+    async def primary_stamp(self) -> dict[str, str]:
+        """Return the stamp that this primary contributes; none unless it serves."""
+        with suppress(OSError):
+            if self._supervisor.serving:
+                return {"stamp": await self._stamps.of_primary()}
+        return {}
+
+    async def step(self) -> StepResult:
+        """Carry out a trial that was asked for, is due, or was left by the last farmd."""
+        if not self._is_running and (self._is_asked or await self._is_due()):
+            await self._request()
+        if self._is_running:
+            await self._finish()
+        return StepResult(again_s=_POLL_S if self._is_asked else None)
+
+    def _is_free(self) -> bool:
+        return self._supervisor.standing == _STANDBY and not self._supervisor.placement.is_updated()
+
+    def _follow_role(self) -> None:
+        """Stop a trial before the real application starts: that needs the memory, and may look for its processes."""
+        if self._supervisor.machine.runs:
+            self._stamps_due_s = time.monotonic() + _SETTLE_S
+            if self._is_running:
+                self._stop()
+        if self._supervisor.serving:
+            self._keep(self._record.served())
+
+    def _stop(self) -> None:
+        with suppress(OSError), scoped(os.open(self._folder / STOP_PIPE, os.O_WRONLY | os.O_NONBLOCK)) as pipe:
+            os.write(pipe, b"\n")
+
+    async def _is_due(self) -> bool:
+        now_s = time.monotonic()
+        if not self._is_free():
+            self._stamps_due_s = now_s + _SETTLE_S
+            self._nightly_s = math.inf
+            return False
+        if now_s >= self._nightly_s:
+            return not self._does_another_run()
+        if self._pair.trial_at:
+            left_s = seconds_until(self._pair.trial_at, datetime.now().astimezone())
+            self._nightly_s = min(self._nightly_s, now_s + left_s + 1.0)  # Make sure that the minute has begun.
+        if not self._pair.tries_standby or now_s < self._stamps_due_s:
+            return False
+        stamps = await self._take_stamps()
+        rest_s = _STAMP_REST_FACTOR * (time.monotonic() - now_s)
+        self._stamps_due_s = now_s + min(max(_STAMP_S, rest_s), _LONGEST_STAMP_S)
+        if self._record.is_due(time.time(), stamps, is_daily=not self._pair.trial_at):
+            return not self._does_another_run()
+        if self._record.stamps:  # Fill in those that could not be taken before the trial.
+            self._keep(replace(self._record, stamps={**stamps, **self._record.stamps}))
+        return False
+
+    def _does_another_run(self) -> bool:
+        return any(one.last["running"] for one in self.siblings)
+
+    async def _take_stamps(self) -> dict[str, str]:
+        stamps = {"role": "standby"}
+        with suppress(FarmError, OSError):
+            stamps["standby"] = await self._stamps.of_standby(self._replicas)
+            stamps["files"] = await self._stamps.of_files(self._record.paths)
+        path = f"{module_path(self._supervisor.config.name)}/stamp"
+        for peer in set(self._pair.nodes).intersection(self._nodes.others):
+            with suppress(FarmError, KeyError):
+                stamps["primary"] = (await self._nodes.call(peer, "GET", path, within_s=_ASK_S)).data["stamp"]
+        return stamps
+
+    async def _request(self) -> None:
+        """Leave the job for the trial's process."""
+        self._keep(replace(self._record, began_s=time.time(), is_automatic=not self._is_asked))
+        self._is_running = True
+        self._is_asked = False
+        self._nightly_s = math.inf
+        stamps = await self._take_stamps() if self._pair.tries_standby else {}
+        self._keep(replace(self._record, trying=stamps))
         try:
-            if self._supervisor.standing == _STANDBY:
-                self.begin()
-        except (FarmError, OSError) as error:
-            why = reason_and_file(error)
-            self._emit_about(FAILED, f"cannot be tried on its standby: {why}", why)
+            job = to_json(await job_of(self._supervisor, self._reached))
+            self._keep(replace(self._record, impossible=""))
+            await asyncio.to_thread(replace_file, self._folder / TRIAL_WANTED, request_line("trial", 1, job))
+        except FarmError as error:
+            await self._conclude(error, time.time())
+        except OSError as error:
+            await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
 
     async def _finish(self) -> None:
-        """Start the trial's process, wait for it, and log the result. After a kill, a start only removes the clone."""
-        failed = None
+        """Start the trial's process, and wait for its result. After a kill, a start only removes the clone."""
         try:
-            await self._launcher.start(self._program)
-            while True:
-                await asyncio.sleep(_POLL_S)
-                if not self._goes_on() or await self._launcher.last_words(self._program) is not None:
-                    break
+            if self._goes_on():
+                await self._launcher.start(self._program)
         except FarmError as error:
-            failed = self._result(error, utc_text())
-            with suppress(OSError):
-                (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
-                replace_file(self._folder / TRIAL_RESULT, answer_line(1, error))
-        if self._goes_on():
+            (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
+            await self._conclude(error, time.time())
             return
-        self._last, self._running = failed or self._read(), False
-        text = self._outcome
-        if self._last["good"]:
-            self._emit_about(PASSED, text)
-        else:
-            self._emit_about(FAILED, text, f"it {text}")
+        polls = 0
+        while self._goes_on():
+            polls += 1
+            if self._is_asked or self._supervisor.machine.runs or self._supervisor.placement.is_updated():
+                self._stop()
+            if polls % _POLLS_PER_LOOK == 0 and not await self._launcher.runs(self._program):
+                return
+            await asyncio.sleep(_POLL_S)
+        await self._conclude(*self._read_result())
+        (self._folder / TRIAL_RESULT).unlink(missing_ok=True)
 
     def _goes_on(self) -> bool:
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
 
-    def _read(self) -> TrialData:
-        """The last result. If there is none, `good` is True, and `at` and `text` are empty."""
-        with suppress(OSError, ValueError):
+    def _read_result(self) -> tuple[TrialOutcome | FarmError, float]:
+        with suppress(OSError, ValueError, KeyError):
             file = self._folder / TRIAL_RESULT
-            return self._result(opened(json.loads(file.read_text())), utc_of_s(file.stat().st_mtime))
-        self._outcome = ""
-        return TrialData(at="", good=True, text="", running=False)
+            found = opened(json.loads(file.read_text()))
+            return found if isinstance(found, FarmError) else from_json(TrialOutcome, found), file.stat().st_mtime
+        return STANDBY_TEST_INTERRUPTED.error(), time.time()
 
-    def _result(self, found: Message | FarmError, at: str) -> TrialData:
-        name = self._supervisor.config.name
-        if isinstance(found, FarmError):
-            found = {"good": False, "said": f"{found.subject}: {found.cause}"}
-        self._outcome = f"did not start on a clone of its standby's replica: {found['said']}"
-        if found["good"]:
-            took = f"answered after {found['seconds']:.1f} s"
-            self._outcome = f"started on a clone of its standby's replica and {took}: {found['said']}"
-        return TrialData(at=at, good=found["good"], text=f"{name} {self._outcome}", running=False)
+    async def _conclude(self, found: TrialOutcome | FarmError, ended_s: float) -> None:
+        """Keep a result, and log it if it is news."""
+        stamps = dict(self._record.trying)
+        if isinstance(found, TrialOutcome) and stamps.pop("files", None) is not None:
+            with suppress(FarmError, OSError):
+                stamps["files"] = await self._stamps.of_files(found.paths)
+        self._is_running = False
+        before = self._record
+        if before.is_automatic and isinstance(found, FarmError) and TRIAL_GAVE_WAY.matches(found):
+            self._keep(replace(before.charged(ended_s), stamps={}))
+            return
+        if before.is_automatic and isinstance(found, FarmError) and NO_STANDBY_TEST.matches(found):
+            self._keep(TrialRecord(began_s=ended_s, stamps=stamps, impossible=found.cause))
+            return
+        record = _judged(replace(before.charged(ended_s), stamps=stamps), found, ended_s)
+        self._keep(record)
+        about = {"automatic": record.is_automatic}
+        if not record.misses:
+            self._emit_about(PASSED, record.text, "", about)
+        elif not (record.is_automatic and self._pair.tries_standby) or (record.failure and not before.failure):
+            self._emit_about(FAILED, record.text, f"it {record.text}", about)
+
+    def _keep(self, record: TrialRecord) -> None:
+        if record != self._record:
+            self._record = record
+            self._file.try_write(record)
+
+
+def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float) -> TrialRecord:
+    if isinstance(found, FarmError):
+        text = f"could not be tried on its standby: {found.subject}: {found.cause}. {found.next_step}"
+        return record.missed(now_s, text, is_failure=False)
+    if found.good:
+        text = f"started on a clone of its standby's replica and answered after {found.seconds:.1f} s: {found.said}"
+        return record.passed(now_s, text)
+    record = replace(record, paths=found.paths)
+    if found.doubt and not record.passed_s:  # One pass has shown that the sandbox suits the application.
+        text = f"could not be tried on its standby: {found.doubt}. In the drill, {found.said}"
+        return record.missed(now_s, text, is_failure=False)
+    return record.missed(now_s, f"did not work on a clone of its standby's replica: {found.said}", is_failure=True)
+
+
+def _decode(text: str) -> TrialRecord:
+    return from_json(TrialRecord, json.loads(text))
+
+
+def _encode(record: TrialRecord) -> str:
+    return json.dumps(to_json(record))

@@ -6,7 +6,7 @@ from farmd.findings.finding import error, refusal, warning
 
 _LOCAL = "with `farmctl module edit {module}`"
 
-WRITES_NOT_MIRRORED = error(
+WRITES_NOT_MIRRORED = warning(
     "writes-not-mirrored",
     "module {module} has written {files:,}, and {standby} gets no copy",
     "{options:?If it needs that after a failover, run `farmctl module change {module} {options}` on the primary. }"
@@ -41,9 +41,9 @@ STANDBY_VERSION_DIFFERS = warning(
     "Install the update on both servers",
     runbook="update-application",
 )
-LOSES_DATA = (DATA_NOT_MIRRORED, WRITES_NOT_MIRRORED, FOREIGN_LISTENER)
+LOSES_DATA = (DATA_NOT_MIRRORED, FOREIGN_LISTENER)
 """With one of these errors, a module that moves leaves data behind."""
-STANDBY_LACKS = (*LOSES_DATA, STANDBY_SETTINGS_DIFFER)
+STANDBY_LACKS = (*LOSES_DATA, WRITES_NOT_MIRRORED, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")
 DRAIN_WOULD_LOSE_DATA = refusal(

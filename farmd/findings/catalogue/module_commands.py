@@ -152,14 +152,6 @@ STANDBY_TEST_RUNNING = refusal(
     "its standby is being tried now",
     "Wait for the end: see `farmctl events`",
 )
-NO_STANDBY_TEST = refusal(
-    "no-standby-test",
-    "module {module}",
-    "farmd does not know how to start it on a clone of its data",
-    "Write a script {script} on both servers that starts the application and tests it",
-    runbook="test-failover",
-    raises=NotFound,
-)
 NO_SUCH_MIRROR = refusal(
     "no-such-mirror", "mirror {mirror}", "this server has no such mirror", "{remedy}", raises=NotFound
 )

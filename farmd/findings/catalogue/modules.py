@@ -165,16 +165,12 @@ STANDBY_PORT_TAKEN = error(
     "End that program: `ss -lnp` names it. farmd looks again every minute",
     runbook="switchover-refused",
 )
-STANDBY_USER_DIFFERS = error(
+STANDBY_LACKS_OWNER = error(
     "standby-user-differs",
-    "{user} has the uid {uid} here, but its files from {primary} have the uid {owner}",
+    "its files belong to user {owner} of {primary}, and this server has no such user",
     "Make sure that the user exists here, then run `farmctl module change NAME` on the primary",
     runbook="switchover-refused",
 )
-STANDBY_LACKS_OWNER = STANDBY_USER_DIFFERS.variant(
-    text="its files belong to user {owner} of {primary}, and this server has no such user"
-)
-STANDBY_LACKS_USER = STANDBY_USER_DIFFERS.variant(text="there is no user {user} here")
 
 DATA_NOT_MIRRORED = error(
     "data-not-mirrored",
@@ -193,8 +189,7 @@ LINKED_DATA_MISSING = error(
 SETTINGS_INVALID = error(
     "settings-invalid",
     "would not start again: {mistakes}",
-    "Fix that file on the primary, before the application restarts or moves. "
-    "If the error is in `[settings]` of module.toml, fix it there and run `farmctl apply`",
+    "Fix that file on the primary, before the application restarts or moves",
     runbook="switchover-refused",
 )
 RESTART_AFTER_UPDATE = warning(

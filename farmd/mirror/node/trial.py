@@ -2,13 +2,15 @@
 """`python -m farmd.mirror.node.trial FOLDER` starts the application on a clone of a secondary's replica.
 
 An application that has never started on the secondary may fail to start at a failover. So farmd starts it there now and
-then: beside the mirror, cut off from the network (`sandbox`), and on a clone that is thrown away. That is a *trial*.
+then: beside the mirror, cut off from the network (`farmd.sandbox`), and on a clone that is thrown away. That is a
+*trial*. It ends as soon as the replica is no secondary in sync, or its disk runs short of room.
 
 The clone is made in *rounds*: each round copies what has changed since the previous one (`clone`). For the last round
 the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
 
     FOLDER/trial-wanted   what to do, written by farmd
     FOLDER/trial-running  that file, renamed while the trial runs. After a crash that trial is not repeated
+    FOLDER/trial-stop     a pipe by which farmd ends the trial
     FOLDER/trial-result   the result
     FOLDER/trial.log      what the application wrote
 """
@@ -19,54 +21,56 @@ import asyncio
 import fcntl
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
-from dataclasses import asdict
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped, through
 from farmd.base.files.links import private_folder
-from farmd.base.net.codec import from_json
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.net.declared import Reply
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
+from farmd.base.phrases import last_line_of
+from farmd.base.waiting import is_set_within
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.findings.catalogue.agent import (
-    AGENT_DOES_NOT_RUN,
     CLONE_CHANGED,
     CLONE_TOO_BUSY,
+    SANDBOX_FAILED,
     STANDBY_TEST_ABORTED,
     STANDBY_TEST_INTERRUPTED,
 )
-from farmd.mirror.connection.agent_calls import (
-    PauseReplica,
-    TakeWrites,
-    TrialRequest,
-)
+from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.mirror.connection.agent_calls import GetAgentStatus, MirrorAgentCall, PauseReplica, TakeWrites
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.replica_state import beside
-from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
-from farmd.mirror.node.sandbox import CheckedPath, Sandbox
+from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room, room_bytes
+from farmd.sandbox.job import STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
 from farmd.trees.beneath import remove_private
 from farmd.trees.native import MOST_PIECES
 
 _CLONE, _INSIDE = "trial", "farmd-clone"
-_MOST_CHARACTERS = 300
-"""The result has at most this many characters of the application's last line."""
+_WATCH_S = 0.25
 _MOST_ROUNDS, _SHORT_S = 8, 0.1
 """At most this many rounds run before the pause. A round shorter than `_SHORT_S` seconds is the last of them."""
 _EARLY_NICE, _LAST_NICE = 10, -15
 """Nice values for the early rounds, and for the last round, for which the primary's applications wait."""
 _PAUSE_S, _MOST_PAUSES = 0.8, 3
 """How many seconds the last round may pause the primary's applications, and how often it is tried."""
+_HOPELESS_S = 2 * _PAUSE_S
+"""After a round that took longer, the primary is not paused: it would wait in vain."""
 _START_SANDBOX = (
     *("setpriv", "--pdeathsig", "KILL"),
-    *("unshare", "--mount", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"),
-    *(sys.executable, "-P", "-m", "farmd.mirror.node.sandbox"),
+    *("unshare", "--ipc", "--uts", "--pid", "--fork", "--kill-child"),
+    *(sys.executable, "-P", "-m", "farmd.sandbox"),
 )
 """The command that starts the sandbox in namespaces of its own. The sandbox is killed if this process dies."""
 
@@ -86,7 +90,8 @@ def main() -> None:
     if wanted.exists():
         wanted.rename(running)
         try:
-            result = _run_trial(folder, config, from_json(TrialRequest, json.loads(running.read_text())))
+            job = from_json(SandboxJob, json.loads(running.read_text()))
+            result = to_json(asyncio.run(_run_trial(folder, config, job)))
         except FarmError as error:
             result = error
         except OSError as error:
@@ -97,28 +102,112 @@ def main() -> None:
         running.unlink()
 
 
-def _run_trial(folder: Path, config: MirrorConfig, wanted: TrialRequest) -> Message:
-    log = folder / "trial.log"
+async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> TrialOutcome:
+    """Clone the replica and try the application, unless `_watch` ends that first. Raises FarmError, OSError."""
+    line = await Line.connect(folder / SOCKET, "the mirror's agent")
+    if line is None:
+        raise TRIAL_GAVE_WAY.error()
     with ExitStack() as held:
-        clones = [
-            (ImageClone if each.image_bytes else DirectoryClone)(
-                backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / _INSIDE
-            )
-            for each in config.directories
-        ]
-        check_room(clones)
-        paused_ms = asyncio.run(_clone_one_moment(folder, clones))
-        output = held.enter_context(log.open("wb"))
-        places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
-        sandbox = Sandbox(wanted.script, wanted.environment, wanted.within_s, places, wanted.user_ids, wanted.group_ids)
-        request = request_line("run", 1, {"sandbox": asdict(sandbox)})
-        ended = subprocess.run(_START_SANDBOX, input=request, stdout=subprocess.PIPE, stderr=output, check=False)
-    words = log.read_text(errors="replace").strip().splitlines() or ["it said nothing"]
-    answer = opened(json.loads(ended.stdout)) if ended.stdout else {"status": ended.returncode, "seconds": 0.0}
-    if isinstance(answer, FarmError):
+        held.callback(asyncio.create_task(line.listen(lambda _: None)).cancel)
+        held.callback(line.close)
+        clones = _empty_clones(folder, config, held)
+
+        async def work() -> TrialOutcome:
+            paused_ms = await _clone_one_moment(line, clones)
+            places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
+            return replace(await _run_sandbox(replace(job, clones=places), folder / "trial.log"), paused_ms=paused_ms)
+
+        tasks = [asyncio.create_task(work()), asyncio.create_task(_watch(line, clones, _stop_event(folder, held)))]
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return done.pop().result()
+
+
+def _empty_clones(folder: Path, config: MirrorConfig, held: ExitStack) -> list[DirectoryClone]:
+    clones = [
+        (ImageClone if each.image_bytes else DirectoryClone)(
+            backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / _INSIDE
+        )
+        for each in config.directories
+    ]
+    check_room(clones)
+    return clones
+
+
+def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
+    """Return an event that is set when farmd or systemd wants the trial to end."""
+    stopped = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    (folder / STOP_PIPE).unlink(missing_ok=True)
+    os.mkfifo(folder / STOP_PIPE, 0o600)
+    held.callback((folder / STOP_PIPE).unlink, missing_ok=True)
+    pipe = held.enter_context(scoped(os.open(folder / STOP_PIPE, os.O_RDWR)))
+    held.callback(loop.remove_reader, pipe)
+
+    def stop() -> None:
+        loop.remove_reader(pipe)
+        stopped.set()
+
+    loop.add_reader(pipe, stop)
+    loop.add_signal_handler(signal.SIGTERM, stop)
+    return stopped
+
+
+async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Event) -> TrialOutcome:
+    """Raise FarmError as soon as the trial has to end."""
+
+    async def follow_agent() -> None:
+        with suppress(FarmError):
+            while True:
+                status = await GetAgentStatus().send(line.ask)
+                if status["role"] != "secondary" or not status["in_sync"]:
+                    break
+                await asyncio.sleep(_WATCH_S)
+        stopped.set()
+
+    following = asyncio.create_task(follow_agent())
+    try:
+        while not await is_set_within(stopped, _WATCH_S):
+            for clone in clones:
+                room_bytes(clone)
+    finally:
+        following.cancel()
+    raise TRIAL_GAVE_WAY.error()
+
+
+async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
+    """Return the sandbox's answer when all its processes have ended. Raises FarmError, OSError."""
+    pipe = subprocess.PIPE
+    with scoped(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)) as output:
+        process = await asyncio.create_subprocess_exec(*_START_SANDBOX, stdin=pipe, stdout=pipe, stderr=output)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        process.stdin.write(request_line("run", 1, to_json(job)))
+        process.stdin.close()
+        said = await process.stdout.readline()
+        log_bytes = os.stat(log).st_size
+    finally:
+        if process.returncode is None:
+            _kill_sandbox(process.pid)
+        await process.wait()
+    os.truncate(log, log_bytes)  # `unshare` complains about the kill.
+    if not said:
+        raise SANDBOX_FAILED.error(cause=last_line_of(log) or "it was killed")
+    if isinstance(answer := opened(json.loads(said)), FarmError):
         raise answer
-    said = words[-1].strip()[:_MOST_CHARACTERS]
-    return {"good": answer["status"] == 0, "seconds": answer["seconds"], "said": said, "paused_ms": paused_ms}
+    return from_json(TrialOutcome, answer)
+
+
+def _kill_sandbox(unshare_pid: int) -> None:
+    """Kill the sandbox's process 1. Its parent then ends after all others, so none writes into a removed clone."""
+    children = ""
+    with suppress(OSError):
+        children = Path(f"/proc/{unshare_pid}/task/{unshare_pid}/children").read_text()
+    with suppress(ProcessLookupError):
+        os.kill(int(children or unshare_pid), signal.SIGKILL)
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
@@ -131,66 +220,86 @@ def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
     return str(path.resolve()), about.st_dev, about.st_ino
 
 
-class _WrittenPieces:
-    """Reports to the clone of an image which *pieces* (ranges of 64 KiB) the stream has written."""
+class _StreamControl:
+    """Pauses the stream, and tells the clones which *pieces* (ranges of 64 KiB) it has written."""
 
-    def __init__(self, line: Line, clone: DirectoryClone) -> None:
-        self._line, self._clone = line, clone
+    def __init__(self, line: Line, clones: list[DirectoryClone]) -> None:
+        self._line = line
+        self._clones = clones
         self._writers_begun: int | None = None
         """The `turn` of the agent's last answer. It rises when a resync, a repair or a new stream begins."""
 
-    async def fetch(self) -> None:
-        """Get the written pieces from the agent for the clone. Call this before each round. Raises FarmError."""
-        while isinstance(self._clone, ImageClone) and not self._clone.shares:
-            answer = await TakeWrites().send(self._line.ask)
+    async def pause(self, pause_ms: int) -> None:
+        """Call this before each round. Even the shortest pause waits for a write that is not noted yet."""
+        until_ns = time.time_ns()
+        await self._ask(PauseReplica(ms=pause_ms))
+        pieces: set[int] = set()
+        while True:
+            answer = await self._ask(TakeWrites())
             if self._writers_begun not in (None, answer.turn):
                 raise CLONE_CHANGED.error()
             self._writers_begun = answer.turn
-            self._clone.written.update(answer.pieces)
+            pieces.update(answer.pieces)
             if len(answer.pieces) < MOST_PIECES:
-                return
+                break
+        for clone in self._clones:
+            clone.note_written(pieces, until_ns)
+
+    async def resume(self) -> None:
+        """End a pause early."""
+        await self._ask(PauseReplica(ms=0))
+
+    async def _ask(self, call: MirrorAgentCall[Reply]) -> Reply:
+        try:
+            return await call.send(self._line.ask)
+        except FarmError as error:
+            raise TRIAL_GAVE_WAY.error() from error
 
 
-async def _clone_one_moment(folder: Path, clones: list[DirectoryClone]) -> int:
+async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
     """Make the clones equal to the replica as it is at one moment. Returns for how many ms the primary had to wait.
 
     Raises FarmError.
     """
-    line = await Line.connect(folder / SOCKET, "the mirror's agent")
-    if line is None:
-        raise AGENT_DOES_NOT_RUN.error()
-    listening = asyncio.create_task(line.listen(lambda _: None))
-    pieces = _WrittenPieces(line, clones[0])
-    try:
-        for _ in range(_MOST_ROUNDS):
-            await pieces.fetch()
-            if await _round(clones, _EARLY_NICE) < _SHORT_S:
-                break
-        for _ in range(_MOST_PAUSES):
-            began_s = time.monotonic()
-            await PauseReplica(ms=int(_PAUSE_S * 1000)).send(line.ask)
-            await pieces.fetch()
-            await _round(clones, _LAST_NICE)
+    stream = _StreamControl(line, clones)
+    for number in range(_MOST_ROUNDS):
+        await stream.pause(1)
+        if (took_s := await _round(clones, _EARLY_NICE, is_hurried=number > 1)) < _SHORT_S:
+            break
+    for _ in range(_MOST_PAUSES):
+        if took_s > _HOPELESS_S:
+            break
+        began_s = time.monotonic()
+        try:
+            await stream.pause(int(_PAUSE_S * 1000))
+            await _round(clones, _LAST_NICE, is_hurried=True)
             took_s = time.monotonic() - began_s
-            await PauseReplica(ms=0).send(line.ask)
-            if took_s < _PAUSE_S:
-                return round(took_s * 1000)
-    finally:
-        line.close()
-        listening.cancel()
+        finally:
+            await stream.resume()
+        if took_s < _PAUSE_S:
+            return round(took_s * 1000)
     raise CLONE_TOO_BUSY.error(pause_s=_PAUSE_S)
 
 
-async def _round(clones: list[DirectoryClone], nice: int) -> float:
+async def _round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -> float:
     """Run one round in a thread with the priority `nice`. Returns how many seconds it took."""
 
     def copy_changes() -> None:
         os.setpriority(os.PRIO_PROCESS, 0, nice)
         for clone in clones:
+            clone.pace.is_hurried = is_hurried
             clone.copy_changes()
 
     began_s = time.monotonic()
-    await asyncio.to_thread(copy_changes)
+    copying = asyncio.create_task(asyncio.to_thread(copy_changes))
+    try:
+        await asyncio.shield(copying)
+    except asyncio.CancelledError:
+        for clone in clones:
+            clone.pace.is_stopped = True
+        with suppress(OSError):
+            await copying  # It writes through descriptors that are closed next.
+        raise
     return time.monotonic() - began_s
 
 

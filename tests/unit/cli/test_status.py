@@ -79,7 +79,13 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
     ]
     assert shown(status).endswith("default\n\ndb went to node2 and back, 3m12s ago")
     status["modules"][0]["trial"] = {"at": at, "good": True, "text": "db started on a clone", "running": False}
-    assert shown(status).endswith("back, 3m12s ago\n\nnode1: db started on a clone, 3m12s ago")
+    assert shown(status).endswith("back, 3m12s ago"), "a primary's trial says nothing about its standby"
+    status["modules"][0]["state"] = "SECOND"
+    assert shown(status).endswith("node1: the standby of db last passed its drill 3m12s ago\n  db started on a clone")
+    status["modules"][0]["trial"]["automatic"] = False
+    assert 'set trial = "auto" with `farmctl module edit db`' in shown(status)
+    status["modules"][0]["trial"]["impossible"] = "it has no services"
+    assert "the standby of db cannot be tried: it has no services" in shown(status)
 
 
 def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> None:

@@ -11,31 +11,69 @@ written by path, and its folders belong to users. So it must lie in a `links.pri
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
+import math
 import os
 import stat
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 from pathlib import Path
 
+from farmd.base import libc
 from farmd.base.files import btrfs
 from farmd.base.files.durable import write_all
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
-from farmd.mirror.activitylog.ranges import layout
-from farmd.mirror.node.local.snapshot import FICLONE, mkdir_and_test_sharing
+from farmd.mirror.activitylog.ranges import Range, layout
 from farmd.trees import attributes
 from farmd.trees.beneath import SuppressGone, open_below, open_regular, remove_tree
 from farmd.trees.native import PIECE_BYTES, PIECES
+from farmd.trees.reflinks import FICLONE, mkdir_and_test_sharing
 
 _BLOCK_BYTES = 1 << 20
 _YOUNG_NS = 50_000_000
 """File times are coarse: for this long after a change, a file may change again and keep the same ctime."""
-_RESERVE = 0.05
+_RESERVE = 0.1
 """This part of a file system stays free: the mirror has to go on writing there."""
+_FLUSH_BYTES = 8 << 20
+_SYNC_FILE_RANGE_WRITE = 2
+_SYNC_FILE_RANGE_WAIT_AFTER = 4
+
+
+class ClonePace:
+    """Keeps the copying out of the mirror's way."""
+
+    def __init__(self) -> None:
+        self.is_hurried = False
+        """The primary waits for this round, or will wait for what changes during it."""
+        self.is_stopped = False
+        self._unflushed_bytes = 0
+
+    def check(self) -> None:
+        """Raises InterruptedError if the round has to end."""
+        if self.is_stopped:
+            raise InterruptedError
+
+    def wrote(self, fd: int, length: int) -> None:
+        """Send what was written to the disk, and leave that idle half of the time.
+
+        A promotion syncs the whole file system, so it would wait for all of the clone that is only in memory.
+        """
+        if self.is_hurried:
+            return
+        whole = ctypes.c_int64(0)
+        libc.call("sync_file_range", fd, whole, whole, _SYNC_FILE_RANGE_WRITE)
+        self._unflushed_bytes += length
+        if self._unflushed_bytes >= _FLUSH_BYTES:
+            self._unflushed_bytes = 0
+            began_s = time.monotonic()
+            libc.call("sync_file_range", fd, whole, whole, _SYNC_FILE_RANGE_WAIT_AFTER)
+            time.sleep(min(time.monotonic() - began_s, 1.0))
 
 
 class DirectoryClone:
@@ -48,7 +86,18 @@ class DirectoryClone:
         self.shares = mkdir_and_test_sharing(place) and _is_one_file_system(source, place)
         self._known: dict[str, tuple[int, int, int]] = {}
         """For each path: the inode number, type and ctime that it had when it was copied. ctime -1: copy it again."""
+        self.pace = ClonePace()
+        self._written: list[int] | None = None
+        self._written_until_ns: float = math.inf
         self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())
+
+    def note_written(self, pieces: Iterable[int], until_ns: int) -> None:
+        """Let the next round read only these *pieces* (ranges of `PIECE_BYTES`) of a file that it has already.
+
+        They must cover all writes to any file between the previous call's `until_ns` and this one's.
+        """
+        self._written = sorted(pieces)
+        self._written_until_ns = until_ns
 
     def copy_changes(self) -> None:
         """One round. Raises OSError."""
@@ -56,11 +105,13 @@ class DirectoryClone:
         made: set[str] = set()  # Folders that this round has made. They lack even files that have not changed.
         for path, about in self._walk():
             now = about.st_ino, stat.S_IFMT(about.st_mode), about.st_ctime_ns
-            is_young = time.time_ns() - about.st_ctime_ns < _YOUNG_NS  # Decide now: the copying may take long.
+            self.pace.check()
+            # Decide now: the copying may take long.
+            is_young = min(time.time_ns(), self._written_until_ns) - about.st_ctime_ns < _YOUNG_NS
             before = self._known.pop(path, None)
             is_new = before is None or before[:2] != now[:2] or os.path.dirname(path) in made
-            if is_new or before != now:
-                self._copy(path, about, is_new=is_new)
+            if (is_new or before != now) and not self._copy(path, about, is_new=is_new):
+                now = (-1, now[1], -1)  # The next round copies all of what has this name then.
             if is_new and stat.S_ISDIR(about.st_mode):
                 made.add(path)
             found[path] = (*now[:2], -1) if is_young else now
@@ -102,23 +153,54 @@ class DirectoryClone:
             return scoped(open_regular(folder, name, os.O_RDONLY))
         return None
 
-    def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> None:
+    def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> bool:
+        """Return whether the name still led to what `about` describes."""
         target = self.place / path
         if is_new and path:
             remove_tree(target)
         if stat.S_ISDIR(about.st_mode):
             target.mkdir(exist_ok=True)
         elif (source := self._read(path, about)) is None:
-            return  # The next round sees what is there now. A socket or pipe is recreated by its program.
+            return False  # A socket or pipe is recreated by its program.
         elif isinstance(source, bytes):
             target.unlink(missing_ok=True)
             target.symlink_to(os.fsdecode(source))
         else:
             with source as old:
-                _copy_contents(old, target, shares=self.shares)
+                if not os.path.samestat(os.fstat(old), about):
+                    return False
+                self._copy_contents(old, target)
         with scoped(os.open(target, os.O_PATH | os.O_NOFOLLOW)) as fd:
             attributes.give_owner_and_mode(fd, about)
             self._copy_attributes(path, about, fd)
+        return True
+
+    def _copy_contents(self, old: int, target: Path) -> None:
+        """Share the blocks of `old`, or else write what differs."""
+        pieces = self._written if target.exists() else None
+        with scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
+            if self.shares:
+                os.ftruncate(new, 0)  # FICLONE does not shorten its target.
+                if btrfs.has(old):
+                    btrfs.set_nocow(new, btrfs.has_nocow(old))
+                fcntl.ioctl(new, FICLONE, old)
+                return
+            size = os.fstat(old).st_size
+            os.ftruncate(new, size)
+            for at, length in _all_ranges(old, new, size) if pieces is None else self._changed(old, new, size, pieces):
+                self.pace.check()
+                # After `fstrim` all free pieces count as written. Writing zeros over zeros would fill the disk.
+                if (data := os.pread(old, length, at)) != os.pread(new, length, at):
+                    write_all(new, data, at)
+                    self.pace.wrote(new, length)
+
+    def _changed(self, old: int, new: int, size: int, pieces: Sequence[int]) -> Iterator[Range]:
+        """Yield the ranges in which `old` may differ from its earlier copy."""
+        yield from _piece_ranges(pieces, size)
+        # No piece tells that a file was cut and has grown again. That leaves a hole, and zeros just before it.
+        for filled, holes in layout(old, [(0, size)], size + 1, block_bytes=1):
+            yield from _filled_ranges(new, holes)
+            yield from ((max(0, at + length - PIECE_BYTES), PIECE_BYTES) for at, length in filled)
 
     def _copy_attributes(self, path: str, about: os.stat_result, new: int) -> None:
         """Copy the modification time and the extended attributes, if the clone's file system supports those."""
@@ -133,38 +215,42 @@ class DirectoryClone:
 
 
 class ImageClone(DirectoryClone):
-    """A clone of a directory in image mode. Without shared blocks, later rounds copy only the pieces in `written`."""
-
-    def __init__(self, source: Path, place: Path) -> None:
-        super().__init__(source, place)
-        self.written: set[int] = set()
-        """The caller adds the *pieces* (ranges of `PIECE_BYTES`) that have changed since the previous round began."""
+    """A clone of a directory in image mode."""
 
     def copy_changes(self) -> None:
         """One round. Raises OSError."""
-        target, pieces, self.written = self.place / IMAGE_FILE, sorted(self.written), set()
         with self._folder("") as folder, scoped(open_regular(folder, os.fsencode(IMAGE_FILE), os.O_RDONLY)) as old:
-            if self.shares or not target.exists():
-                _copy_contents(old, target, shares=self.shares)
-                return
-            size = os.fstat(old).st_size
-            with scoped(os.open(target, os.O_RDWR)) as new:
-                os.ftruncate(new, size)
-                # Piece numbers wrap after `PIECES`, so in a huge image one number names several ranges.
-                changed = (at for piece in pieces for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
-                _copy_pieces(old, new, changed)
+            self._copy_contents(old, self.place / IMAGE_FILE)
+
+    def _changed(self, old: int, new: int, size: int, pieces: Sequence[int]) -> Iterator[Range]:
+        """An image is never cut, and has too many holes to look at each."""
+        return _piece_ranges(pieces, size)
 
 
-def _copy_pieces(old: int, new: int, places: Iterable[int]) -> None:
-    """Copy the pieces that begin at the offsets `places`, but write no zeros over zeros.
+def _piece_ranges(pieces: Sequence[int], size: int) -> Iterator[Range]:
+    """Piece numbers wrap after `PIECES`, so in a huge file one number names several ranges. `pieces` are sorted."""
+    for piece in takewhile(lambda one: one * PIECE_BYTES < size, pieces):
+        yield from ((at, PIECE_BYTES) for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
 
-    After `fstrim` all free pieces count as written. Writing them all would fill the disk.
-    """
-    zeros = bytes(PIECE_BYTES)
-    for at in places:
-        data = os.pread(old, PIECE_BYTES, at)
-        if data != zeros or os.pread(new, PIECE_BYTES, at) != zeros:
-            write_all(new, data, at)
+
+def _all_ranges(old: int, new: int, size: int) -> Iterator[Range]:
+    """Yield all ranges but those in which both files have a hole."""
+    for filled, holes in layout(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
+        yield from filled
+        yield from _filled_ranges(new, holes)
+
+
+def _filled_ranges(fd: int, ranges: list[Range]) -> list[Range]:
+    return [each for filled, _ in layout(fd, ranges, _BLOCK_BYTES, block_bytes=1) for each in filled]
+
+
+def room_bytes(clone: DirectoryClone) -> int:
+    """Return how much of its disk a clone may still take. Raises Refused if that is nothing."""
+    disk = os.statvfs(clone.place)
+    room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
+    if room < 0 or disk.f_favail < _RESERVE * disk.f_files:
+        raise CLONE_DISK_FULL.error(directory=str(clone.place.resolve().parents[1]), reserve=_RESERVE)
+    return room
 
 
 def check_room(clones: Sequence[DirectoryClone]) -> None:
@@ -173,10 +259,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
     for clone in clones:
         device, above = clone.place.stat().st_dev, clone.place.resolve().parents[1]  # Above the private folder.
         needed[device] += clone.needs_bytes
-        disk = os.statvfs(clone.place)
-        room = disk.f_bavail * disk.f_frsize - int(_RESERVE * disk.f_blocks * disk.f_frsize)
-        if room < 0:  # Even a clone that shares blocks needs room for what the trial writes.
-            raise CLONE_DISK_FULL.error(directory=str(above), reserve=_RESERVE)
+        room = room_bytes(clone)  # Even a clone that shares blocks needs room for what the trial writes.
         if room < needed[device]:
             size = needed[device] / 1e9
             cause = f"the trial's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
@@ -192,21 +275,3 @@ def _is_one_file_system(source: Path, place: Path) -> bool:
     if not (btrfs.has(source) and btrfs.has(place)):
         return source.stat().st_dev == place.stat().st_dev
     return btrfs.file_system(source) == btrfs.file_system(place)
-
-
-def _copy_contents(old: int, target: Path, *, shares: bool) -> None:
-    """With `shares`, share the blocks of `old`. Otherwise write only what differs, and skip the holes of both files."""
-    with open(os.open(target, os.O_RDWR | os.O_CREAT, 0o600), "r+b", 0) as new:
-        if shares:
-            new.truncate(0)  # FICLONE does not shorten its target.
-            if btrfs.has(old):
-                btrfs.set_nocow(new.fileno(), btrfs.has_nocow(old))
-            fcntl.ioctl(new, FICLONE, old)
-            return
-        size, fd = os.fstat(old).st_size, new.fileno()
-        new.truncate(size)
-        for filled, holes in layout(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
-            emptied = [each for ranges, _ in layout(fd, holes, _BLOCK_BYTES, block_bytes=1) for each in ranges]
-            for at, length in filled + emptied:
-                if (data := os.pread(old, length, at)) != os.pread(fd, length, at):
-                    write_all(fd, data, at)

@@ -4,11 +4,12 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-from contextlib import suppress
+import time
+from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
@@ -21,15 +22,19 @@ from farmd.base.errors import ConfigError, Refused
 from farmd.base.net.rpc_format import answer_line
 from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.config.module.reader import parse_module
-from farmd.config.module.values import ModuleConfig
+from farmd.daemon.modules import trial
+from farmd.daemon.modules.status import module_findings
 from farmd.daemon.modules.trial import StandbyTrial
-from farmd.findings.catalogue.module_commands import NO_STANDBY_TEST, NOT_A_STANDBY, STANDBY_TEST_RUNNING
+from farmd.findings.catalogue.module_commands import NOT_A_STANDBY, STANDBY_TEST_RUNNING
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
-from farmd.host.launch import LastingProcess, PlainProcesses
+from farmd.findings.catalogue.trials import NO_STANDBY_TEST, TRIAL_GAVE_WAY
+from farmd.host.launch import PlainProcesses
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room
 from farmd.modules.machine import ModuleState, Readiness
+from farmd.sandbox.cause import cause_in
+from farmd.trees.native import PIECE_BYTES
 from tests.raising import raises_kind, raises_variant
-from tests.unit.hurried_loop import HurriedLoop, in_hurried_loop
+from tests.unit.hurried_loop import in_hurried_loop
 
 MODULE = """\
 mode = "mirror"
@@ -37,107 +42,221 @@ nodes = ["node1", "node2"]
 directories = ["/srv/db"]
 services = ["{service}"]
 """
-AT = "2026-08-01T03:30:02.000Z"
-ENDED = {"good": True, "seconds": 1.25, "said": "42 rows", "paused_ms": 20}
-
-
-def keeper_of(config: ModuleConfig) -> Any:
-    """What a trial needs of a module's keeper, on the secondary."""
-    scripts = SimpleNamespace(has=lambda _: False, environment={"PATH": "/bin"})
-    standing = ModuleState.SECOND, Readiness.READY
-    return SimpleNamespace(config=config, scripts=scripts, state="SECOND (Ready)", standing=standing)
+AUTO = 'trial = "auto"\n'
+GOOD = {"good": True, "seconds": 1.25, "said": "42 rows", "paused_ms": 20}
+BAD = {"good": False, "said": "FATAL: no"}
+STANDBY = ModuleState.SECOND, Readiness.READY
+BEGIN = datetime(2026, 8, 1, 3, 0)
+HOUR_S = 3600
 
 
 class TrialStage(PlainProcesses):
-    """One node of a module; its launcher stands for the process of a trial, which a crash may end."""
+    """A standby whose clock is the event loop's. This launcher stands for the process of a trial."""
 
-    def __init__(self, folder: Path, service: str = "postgresql@15-main", more: str = "") -> None:
-        config = parse_module(MODULE.format(service=service) + more, folder / "db/module.toml")
+    def __init__(self, folder, monkeypatch, more=AUTO):
         super().__init__()
-        self.keeper = keeper_of(config)
-        self.folder, self.ended = folder, dict(ENDED)
-        self.crashes = 0
-        self.told: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
-        self.trial = StandbyTrial(self.keeper, folder, self, lambda kind, text, *_: self.told.put_nowait((kind, text)))
+        self.now_s = asyncio.get_running_loop().time
+        self.folder = folder
+        self.result = GOOD
+        self.settings = "first"
+        self.takes_s = 1
+        self.starts_s = []
+        self.events = []
+        self.clock = SimpleNamespace(monotonic=self.now_s, time=lambda: BEGIN.timestamp() + self.now_s())
+        stamps = Mock(of_standby=AsyncMock(side_effect=lambda _: self.settings), of_files=AsyncMock(return_value=""))
+        monkeypatch.setattr(trial, "time", self.clock)
+        monkeypatch.setattr(trial, "datetime", SimpleNamespace(now=lambda: BEGIN + timedelta(seconds=self.now_s())))
+        monkeypatch.setattr(trial, "StampReader", lambda *_: stamps)
+        monkeypatch.setattr(trial, "replace_file", Path.write_bytes)
+        monkeypatch.setattr(asyncio, "to_thread", AsyncMock(side_effect=lambda work, *more: work(*more)))
+        config = parse_module(MODULE.format(service="db") + more, folder / "db/module.toml")
+        config.scripts.mkdir(parents=True, exist_ok=True)
+        (config.scripts / "trial").write_text("#!/bin/sh\n")
+        self.keeper = Mock(config=config, standing=STANDBY, serving=False, machine=Mock(runs=False))
+        self.keeper.scripts.environment = {}
+        self.keeper.placement.is_updated = lambda: False
+        self.restart()
 
-    async def start(self, _: LastingProcess) -> None:
+    def restart(self):
+        def emit(kind, *_):
+            self.events.append(kind.removeprefix("module.trial_"))
+
+        self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, Mock(others=()), str, emit)
+
+    async def start(self, _):
         if (wanted := self.folder / TRIAL_WANTED).exists():
-            assert "pg_controldata" in json.loads(wanted.read_text())["script"]
             wanted.rename(self.folder / TRIAL_RUNNING)
-        if self.crashes:
-            self.crashes -= 1
-            return
-        (self.folder / TRIAL_RESULT).write_bytes(answer_line(1, self.ended))
-        os.utime(self.folder / TRIAL_RESULT, (datetime.fromisoformat(AT).timestamp(),) * 2)
+            self.starts_s.append(self.now_s())
+        await asyncio.sleep(self.takes_s)
+        (self.folder / TRIAL_RESULT).write_bytes(answer_line(1, self.result))
+        os.utime(self.folder / TRIAL_RESULT, (self.clock.time(),) * 2)
         (self.folder / TRIAL_RUNNING).unlink()
 
-    async def last_words(self, _: LastingProcess) -> str | None:
-        return "it was killed"
+    async def trials_within(self, seconds):
+        before = len(self.starts_s)
+        until_s = self.now_s() + seconds
+        while self.now_s() < until_s:
+            await self.trial.step()
+            await asyncio.sleep(10 if seconds < HOUR_S else 60)
+        return len(self.starts_s) - before
+
+    def findings(self):
+        module = {"name": "db", "mode": "mirror", "state": "SECOND", "wanted": True, "serving": False, "checks": []}
+        module |= {"trouble": "", "waits_for": "", "trial": self.trial.last}
+        return [(one.kind.code, one.kind.severity) for one in module_findings(module)]
 
 
-async def test_a_trial_is_told_and_kept(tmp_path: Path) -> None:
-    async with asyncio.timeout(30):
-        stage = TrialStage(tmp_path)
-        stage.trial.begin()
-        with pytest.raises(Refused, check=STANDBY_TEST_RUNNING.matches):
-            stage.trial.begin()
-        runs = asyncio.create_task(stage.trial.run())
-        text = "started on a clone of its standby's replica and answered after 1.2 s: 42 rows"
-        assert await stage.told.get() == ("module.trial_passed", text)
-        assert stage.trial.last == {"at": AT, "good": True, "text": f"db {text}", "running": False}
-
-        stage.ended |= {"good": False, "said": "FATAL: no"}
-        stage.trial.begin()
-        assert await stage.told.get() == (
-            "module.trial_failed",
-            "did not start on a clone of its standby's replica: FATAL: no",
-        )
-        runs.cancel()
-        assert TrialStage(tmp_path).trial.last["text"].endswith("FATAL: no"), "also after a restart of farmd"
-
-
-@pytest.mark.parametrize("is_full", [False, True], ids=["with room", "on a full disk"])
-async def test_a_trial_that_cannot_start_has_not_passed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_full: bool
-) -> None:
-    async with asyncio.timeout(30):
-        (tmp_path / TRIAL_RESULT).write_bytes(answer_line(1, ENDED))
-        stage = TrialStage(tmp_path)
-        monkeypatch.setattr(stage, "start", AsyncMock(side_effect=Refused("the unit", "it is masked", "Unmask it")))
-        stage.trial.begin()
-        if is_full:
-            monkeypatch.setattr("farmd.daemon.modules.trial.replace_file", Mock(side_effect=OSError))
-        await stage.trial.poll()
-        assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == ["module.trial_failed"]
-        assert not stage.trial.last["good"]
-        assert stage.trial.last["text"].endswith("it is masked")
-
-
-@pytest.mark.parametrize("is_standby", [True, False])
 @in_hurried_loop
-async def test_a_standby_is_tried_each_night(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_standby: bool) -> None:
-    now_s = asyncio.get_running_loop().time
-    clock = SimpleNamespace(now=lambda: datetime(2026, 8, 1, 3, 0) + timedelta(seconds=now_s()))
-    monkeypatch.setattr("farmd.daemon.modules.trial.datetime", clock)
-    stage, minutes = TrialStage(tmp_path, more='trial_at = "03:30"\n'), []
-    if not is_standby:
-        stage.keeper.standing = ModuleState.PRIM, Readiness.READY
-    runs = asyncio.create_task(stage.trial.run())
-    with suppress(TimeoutError):
-        async with asyncio.timeout(3 * 86400):
-            while await stage.told.get():
-                minutes.append(int(now_s() // 60))
-    runs.cancel()
-    assert minutes == [30, 30 + 1440, 30 + 2880] * is_standby
+async def test_a_standby_is_tried_at_first_after_each_change_and_daily(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    assert await stage.trials_within(600) == 1
+    stage.restart()
+    assert await stage.trials_within(600) == 0
+    assert stage.trial.last["text"].endswith("answered after 1.2 s: 42 rows")
+
+    stage.settings = "second"
+    assert await stage.trials_within(30) == 1
+
+    stage.keeper.configure_mock(standing=(ModuleState.PRIM, Readiness.READY), serving=True)
+    stage.keeper.subscribe.call_args.args[0]()
+    assert await stage.trials_within(600) == 0
+    with raises_kind(NOT_A_STANDBY):
+        await stage.trial.begin()
+    stage.keeper.configure_mock(standing=STANDBY, serving=False)
+    assert await stage.trials_within(60) == 1
+
+    assert [await stage.trials_within(hours * HOUR_S) for hours in (23, 2)] == [0, 1]
 
 
-def test_only_a_standby_is_tried_and_only_if_somebody_says_how(tmp_path: Path) -> None:
-    stage = TrialStage(tmp_path, service="something")
+@pytest.mark.parametrize(("more", "minutes"), [("", []), ('trial_at = "03:30"\n', [31, 31 + 1440])])
+@in_hurried_loop
+async def test_a_module_without_the_key_is_tried_only_at_its_time(tmp_path, monkeypatch, more, minutes):
+    stage = TrialStage(tmp_path, monkeypatch, more)
+    stage.result = BAD
+    await stage.trials_within(25 * HOUR_S)
+    assert [at_s / 60 for at_s in stage.starts_s] == pytest.approx(minutes, abs=1)
+    assert stage.events == ["failed"] * len(minutes)
+    assert stage.findings() == [("standby-test-failed", "warning")] * bool(minutes)
+    assert await stage.trial.known_failure() == ""
+
+
+@in_hurried_loop
+async def test_a_failure_is_logged_once_and_stays_until_a_trial_passes(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    for stage.result in (BAD, CLONE_DISK_FULL.error(directory="/srv", reserve=0.1)):
+        assert await stage.trials_within(1000) > 0
+        assert stage.findings() == [("standby-test-failed", "error")]
+        assert "FATAL: no" in await stage.trial.known_failure()
+    stage.result = GOOD
+    assert await stage.trials_within(1000) == 1
+    assert (stage.findings(), stage.events) == ([], ["failed", "passed"])
+
+
+@in_hurried_loop
+async def test_the_sandbox_is_doubted_only_until_the_application_has_once_passed_in_it(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    doubtful = BAD | {"doubt": "a drill has no network"}
+    for stage.result, findings in (
+        (TRIAL_GAVE_WAY.error(), []),
+        (doubtful, [("standby-not-tried", "warning")]),
+        (GOOD, []),
+        (doubtful, [("standby-test-failed", "error")]),
+    ):
+        stage.settings += "+"
+        assert await stage.trials_within(30)
+        assert stage.findings() == findings
+
+
+@in_hurried_loop
+async def test_settings_that_change_all_the_time_do_not_keep_the_standby_busy(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    stage.takes_s = 600
+    while stage.now_s() < 24 * HOUR_S:
+        stage.settings += "+"
+        await stage.trials_within(300)
+    assert 0.08 < len(stage.starts_s) * stage.takes_s / stage.now_s() < 0.12
+
+
+@in_hurried_loop
+async def test_a_trial_that_cannot_start_has_not_passed(tmp_path, monkeypatch):
+    (tmp_path / TRIAL_RESULT).write_bytes(answer_line(1, GOOD))  # As release f4aa1ade has left it.
+    stage = TrialStage(tmp_path, monkeypatch, "")
+    await stage.trial.step()
+    assert stage.trial.last["passed_at"]
+
+    monkeypatch.setattr(stage, "start", AsyncMock(side_effect=Refused("the unit", "it is masked", "Unmask it")))
+    await stage.trial.begin()
+    with raises_kind(STANDBY_TEST_RUNNING):
+        await stage.trial.begin()
+    await stage.trial.step()
+    assert (stage.events[-1], stage.trial.last["good"]) == ("failed", False)
+    assert "it is masked" in stage.trial.last["text"]
+
+
+@in_hurried_loop
+async def test_a_module_that_can_have_no_trial_says_why_and_has_no_problem(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    stage.keeper.config = replace(stage.keeper.config, services=())
+    stage.keeper.scripts.has = lambda _: False
     with raises_kind(NO_STANDBY_TEST):
-        stage.trial.begin()
-    stage.keeper.standing = ModuleState.PRIM, Readiness.READY
-    with pytest.raises(Refused, check=NOT_A_STANDBY.matches):
-        stage.trial.begin()
+        await stage.trial.begin()
+    assert await stage.trials_within(600) == 0
+    assert (stage.findings(), stage.events) == ([], [])
+    assert "no systemd services" in stage.trial.last["impossible"]
+
+
+@pytest.mark.parametrize(
+    ("log", "cause"),
+    [
+        ("starting\nready", ""),
+        ("Warning: cannot use io_uring\nshop.conf line 3: oops\nbye", "shop.conf line 3: oops"),
+        (
+            "unknown zone\na\nb\ninvalid x\n2026-08-01 03:00:00.1 UTC [7] FATAL:  no\nFATAL: later",
+            "invalid x; FATAL: no",
+        ),
+    ],
+)
+def test_the_cause_is_the_first_grave_line_of_the_log(log, cause):
+    assert cause_in(log.splitlines()) == cause
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_rounds_that_read_only_written_pieces_miss_no_change(tmp_path, seed):
+    """Files also change between the report of the pieces and the round, as they do until the stream is paused."""
+    chance = Random(seed)
+    source = tmp_path / "source"
+    source.mkdir()
+    clone = DirectoryClone(source, tmp_path / "place")
+    clone.shares = False
+    pieces = set()
+
+    def change():
+        path = source / chance.choice("abc")
+        at = chance.randrange(20 * PIECE_BYTES)
+        path.touch()
+        match chance.choice(("write", "write", "write", "cut", "move", "remove")):
+            case "write":
+                data = chance.randbytes(chance.randrange(1, 3 * PIECE_BYTES))
+                with path.open("r+b") as file:
+                    os.pwrite(file.fileno(), data, at)
+                pieces.update(range(at // PIECE_BYTES, (at + len(data) - 1) // PIECE_BYTES + 1))
+            case "cut":
+                os.truncate(path, at)
+            case "move":
+                path.rename(source / chance.choice("abc"))
+            case "remove":
+                path.unlink()
+
+    for late_changes in (4, 0) * 20:
+        for _ in range(4):
+            change()
+        clone.note_written(pieces, time.time_ns())
+        pieces.clear()
+        for _ in range(late_changes):
+            change()
+        clone.copy_changes()
+        is_equal = contents(clone.place) == contents(source)
+        assert is_equal or late_changes
 
 
 def test_a_module_says_at_what_time(tmp_path: Path) -> None:
@@ -149,32 +268,6 @@ def test_a_module_says_at_what_time(tmp_path: Path) -> None:
         parse_module(text + 'trial_at = "3 o\'clock"\n', tmp_path / "db/module.toml")
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 0)) == 1800
     assert seconds_until("03:30", datetime(2026, 8, 1, 3, 30)) == 86400
-
-
-@pytest.mark.parametrize(
-    ("service", "at", "state", "told"),
-    [
-        ("postgresql@15-main", "03:30", ModuleState.SECOND, ["module.trial_passed"] * 2),
-        ("something", "03:30", ModuleState.SECOND, ["module.trial_failed"] * 2),
-        ("postgresql@15-main", "03:30", ModuleState.PRIM, []),
-        ("postgresql@15-main", "02:30", ModuleState.SECOND, ["module.trial_passed"]),
-        ("postgresql@15-main", "", ModuleState.SECOND, []),
-    ],
-)
-def test_the_standby_is_tried_once_each_night(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, service: str, at: str, state: ModuleState, told: list[str]
-) -> None:
-    """From 03:00 until 04:00 of the next day."""
-    stage = TrialStage(tmp_path, service, f'trial_at = "{at}"\n' if at else "")
-    stage.keeper.standing = state, Readiness.READY
-
-    def now() -> datetime:
-        return datetime(2026, 8, 1, 3, 0) + timedelta(seconds=asyncio.get_running_loop().time())
-
-    monkeypatch.setattr("farmd.daemon.modules.trial.datetime", SimpleNamespace(now=now))
-    with asyncio.Runner(loop_factory=HurriedLoop) as runner, pytest.raises(TimeoutError):
-        runner.run(asyncio.wait_for(stage.trial.run(), 25 * 3600))
-    assert [stage.told.get_nowait()[0] for _ in range(stage.told.qsize())] == told
 
 
 def test_each_round_of_a_clone_replicas_what_has_changed(tmp_path: Path) -> None:
@@ -221,14 +314,14 @@ def test_clones_on_one_disk_need_room_for_all_of_them(tmp_path: Path, monkeypatc
         (tmp_path / name).mkdir()
         (tmp_path / name / "file").write_bytes(bytes(1 << 20))
         clones.append(DirectoryClone(tmp_path / name, tmp_path / f"{name}.trial"))
-    room = SimpleNamespace(f_bavail=1.5 * (1 << 20), f_frsize=1, f_blocks=0)
+    room = SimpleNamespace(f_bavail=1.5 * (1 << 20), f_frsize=1, f_blocks=0, f_favail=0, f_files=0)
     monkeypatch.setattr("farmd.mirror.node.local.clone.os.statvfs", lambda _: room)
 
     check_room(clones[:1])
     with raises_variant(NO_ROOM_FOR_CLONE):
         check_room(clones)
     room.f_blocks = 1 << 30
-    with raises_variant(CLONE_DISK_FULL, reserve=0.05):
+    with raises_variant(CLONE_DISK_FULL, reserve=0.1):
         check_room(clones[:1])
 
 
@@ -267,14 +360,14 @@ def test_a_clone_reads_nothing_outside_if_a_user_swaps_a_name_under_it(tmp_path:
         (top / "folder/file").write_text(text)
 
     class Overtaken(DirectoryClone):
-        def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> None:
+        def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> bool:
             if path == "folder/file" and swapped == "pipe":
                 (source / path).unlink()
                 os.mkfifo(source / path)
             elif path == "folder/file":
                 (source / swapped).rename(tmp_path / "away")
                 (source / swapped).symlink_to(outside / swapped)
-            super()._copy(path, about, is_new=is_new)
+            return super()._copy(path, about, is_new=is_new)
 
     Overtaken(source, tmp_path / "place").copy_changes()
 

@@ -19,13 +19,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
-from farmd.daemon.modules.readiness import PairReadiness, whose
+from farmd.daemon.modules.readiness import PairReadiness, is_known_user
 from farmd.findings.catalogue.modules import (
     DATA_NOT_MIRRORED,
     SETTINGS_INVALID,
-    STANDBY_LACKS_OWNER,
-    STANDBY_LACKS_USER,
-    STANDBY_USER_DIFFERS,
 )
 from farmd.host import datafolders, systemd
 from farmd.model.rules import Protocol
@@ -34,21 +31,9 @@ from farmd.modules.takeover import ReplicaRole
 from tests.raising import raises_kind
 
 
-@pytest.mark.parametrize(
-    ("owner", "user", "works_in", "wrong"),
-    [
-        (1, "daemon", True, None),
-        (1, "1", True, None),
-        (0, "daemon", True, None),
-        (1, "bin", True, STANDBY_USER_DIFFERS),
-        (1, "bin", False, None),
-        (54321, "", False, STANDBY_LACKS_OWNER),
-        (1, "no-such-user", True, STANDBY_LACKS_USER),
-    ],
-)
-def test_files_keep_the_number_of_their_owner(owner, user, works_in, wrong) -> None:
-    found = whose(owner, user, "node2", works_in=works_in)
-    assert (found and found.kind) == wrong
+@pytest.mark.parametrize(("number", "is_known"), [(0, True), (1, True), (61200, True), (54321, False)])
+def test_an_owner_has_an_account_or_a_number_that_systemd_lends(number, is_known) -> None:
+    assert is_known_user(number) is is_known
 
 
 def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,13 +169,3 @@ def test_an_error_in_the_settings_is_an_error_and_refuses_a_swap(monkeypatch: py
 
     asyncio.run(fitness.refuse_unfit_peer())
     assert fitness.finding is None, "a database that does not answer may move"
-
-
-@pytest.mark.parametrize(
-    ("more", "tried"),
-    [("", []), ('-c a=1mni -c "b.c=*"', ["-ca=1mni", "-cb.c=*"]), ('-c a=1$$x -c "b=c d" -c e=/%i', [])],
-)
-def test_only_plain_options_that_a_person_has_changed_are_tried(more: str, tried: list[str]) -> None:
-    start = next(entry for entry in catalogue.entries() if entry.name == "postgresql").settings["ExecStart"]
-    settings = {"postgresql@15-main": {"ExecStart": start.replace("=1min", f"=1min {more}")}}
-    assert catalogue.changed_options(settings) == tried

@@ -1,0 +1,120 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Works out what a trial of a module starts in its sandbox, and how it asks the application."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from farmd.base.phrases import listed
+from farmd.config.farm.values import THIS_NODE
+from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction
+from farmd.findings.catalogue.trials import NO_STANDBY_TEST, NO_STANDBY_TEST_OF_GUESTS
+from farmd.host import command, systemd
+from farmd.mirror.connection.agent_calls import TrialRequest
+from farmd.modules import catalogue
+from farmd.modules.supervisor import ModuleSupervisor
+from farmd.sandbox.job import SandboxApplication, SandboxJob, SandboxUnit
+
+_WHOLE_SCRIPT = "trial"
+_QUERY_SCRIPT = "trial_query"
+_START_SCRIPTS = ("prestart", "start_both", "start_prim")
+_NEEDS = ("Requires", "BindsTo", "Requisite")
+_DEPENDENCIES = (*_NEEDS, "Wants", "After")
+_SHOWN = (*_DEPENDENCIES, "Id", "FragmentPath", "DropInPaths", "ActiveState", "Triggers", "TriggeredBy", "ExecStart")
+_RUNS_GUESTS = re.compile(r"[/ ](podman|docker|nerdctl|k3s|lxc-start|systemd-nspawn|virsh|qemu)(-\S+)? ")
+_ASK_S = 30.0
+
+_Properties = dict[str, list[str]]
+
+
+async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxJob:
+    """Return the module's trial. Raises NO_STANDBY_TEST if it can have none, FarmError, OSError."""
+    config = supervisor.config
+    scripts = supervisor.scripts
+    assert config.pair is not None
+    request = TrialRequest("", config.guard.script_s, scripts.environment, config.pair.user_ids, config.pair.group_ids)
+    if scripts.has(_WHOLE_SCRIPT):
+        return SandboxJob(replace(request, script=(config.scripts / _WHOLE_SCRIPT).read_text(errors="replace")))
+    application = await _application(supervisor, reached)
+    query = catalogue.trial_script(config.services)
+    if scripts.has(_QUERY_SCRIPT):
+        query = (config.scripts / _QUERY_SCRIPT).read_text(errors="replace")
+    environment = dict(scripts.environment)
+    for _, host, port in application.ports[:1]:
+        environment |= {"TRIAL_HOST": host, "TRIAL_PORT": str(port)}
+    return SandboxJob(replace(request, script=query, environment=environment), application)
+
+
+async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxApplication:
+    config = supervisor.config
+    about = {"module": config.name, "script": config.scripts / _WHOLE_SCRIPT}
+    # The scripts of a SafeKit package start its units.
+    names = config.services or [unit for unit in config.units if catalogue.is_database(unit)]
+    if not names or not systemd.present():
+        raise NO_STANDBY_TEST.error(**about)
+    services = [await _properties(unit) for unit in names]
+    found = await _with_dependencies(services)
+    for name, unit in found.items():
+        if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith("farm-vm@"):
+            raise NO_STANDBY_TEST_OF_GUESTS.error(unit=name, **about)
+    absent = [one for unit in found.values() for key in _NEEDS for one in _programs(unit[key]) if one not in found]
+    absent += [f"module {check.target}" for check in config.checks if check.kind is CheckKind.MODULE]
+    absent += [f"bin/{script}" for script in _START_SCRIPTS if supervisor.scripts.has(script)]
+    absent += [agent.agent for agent in config.application_agents]
+    hosts = {host: reached(host) for host in (*map(str, config.vips), THIS_NODE)}
+    return SandboxApplication(
+        services=tuple(unit["Id"][0] for unit in services),
+        units={name: _for_sandbox(unit, list(found)) for name, unit in found.items() if unit["FragmentPath"]},
+        # The application need not listen on every port of a range.
+        ports=tuple((one.protocol, hosts[str(one.vip)], one.ports[0]) for one in config.rules if len(one.ports) == 1),
+        checks=tuple(
+            replace(check, slow_s=None)  # A trial has less of the server than the real application.
+            for check in config.checks
+            if check.phase is CheckPhase.RUNNING and check.action is not ModuleAction.NONE
+            if check.endpoint()[0] in hosts
+        ),
+        reached=hosts,
+        doubt=f"a drill runs without {listed(sorted(set(absent)))}" if absent else "",
+        is_self_contained=all(map(catalogue.is_database, names)),
+    )
+
+
+async def _with_dependencies(services: Sequence[_Properties]) -> dict[str, _Properties]:
+    """Return `services`, their sockets, and the services that a real start would start with them, by name."""
+    found = {unit["Id"][0]: unit for unit in services}
+    waiting = list(services)
+    for unit in waiting:
+        for name in _programs([one for key in (*_NEEDS, "Wants", "TriggeredBy") for one in unit[key]]):
+            if name in found:
+                continue
+            other = await _properties(name)
+            is_own_socket = name in unit["TriggeredBy"]
+            runs = other["ActiveState"] == ["active"]
+            if is_own_socket and runs:
+                unit["Wants"].append(name)
+            if is_own_socket or not (runs or other["Triggers"]):
+                found[name] = other
+                waiting.append(other)
+    return found
+
+
+def _programs(units: Sequence[str]) -> list[str]:
+    """Return the services and sockets among `units`, without those of systemd and farmd."""
+    return [one for one in units if one.endswith((".service", ".socket")) and not one.startswith(("systemd-", "farm"))]
+
+
+def _for_sandbox(unit: _Properties, present: Sequence[str]) -> SandboxUnit:
+    dependencies = {key: tuple(one for one in unit[key] if one in present) for key in _DEPENDENCIES}
+    return SandboxUnit((*unit["FragmentPath"], *unit["DropInPaths"]), dependencies)
+
+
+async def _properties(unit: str) -> _Properties:
+    argv = ["systemctl", "show", f"--property={','.join(_SHOWN)}", "--", unit]
+    found: _Properties = {key: [] for key in _SHOWN}
+    for line in (await command.run(argv, "Install systemd", _ASK_S)).checked().splitlines():
+        key, _, value = line.partition("=")
+        # systemctl quotes a list's item that has a backslash, as an escaped instance does.
+        found.setdefault(key, []).extend(word.strip('"').replace("\\\\", "\\") for word in value.split())
+    return found

@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Cheap digests, *stamps*, of what a trial depends on. A changed stamp calls for a new trial.
+
+They decide only how soon a fault shows. What they miss, the daily trial finds.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shlex
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from farmd.base.clock import boot_id
+from farmd.checks.probe import CheckNotRun
+from farmd.checks.runner.calls import RunProgram
+from farmd.checks.runner.client import run_outside
+from farmd.config.module.values import ModuleConfig
+from farmd.host.cgroups import ControlGroup
+
+_PACKAGE_LISTS = ("/var/lib/dpkg/status", "/var/lib/rpm/rpmdb.sqlite")
+_OF_THE_SERVER = ("/etc", "/usr/local/bin", "/usr/local/sbin")
+_RESTLESS = ("/etc/farmd", "/etc/resolv.conf", "/etc/adjtime", "/etc/lvm", "/etc/cups", "*/.*", "*~")
+_SETTINGS = ("conf", "cnf", "cfg", "ini", "toml", "yaml", "yml", "properties", "pem", "crt", "key")
+"""Suffixes of the settings among an application's data."""
+_CATALOGUES = ("base/*/3079", "base/*/3456", "pg_tblspc/*", "mysql/plugin.M?D")
+"""Where PostgreSQL lists its extensions, collations and tablespaces, and MariaDB its plugins."""
+_LIST = r"-printf '%p %s %T@ %m %U %G %l\n'"
+_WITHIN_S = 20.0
+
+
+class StampReader:
+    """Takes the stamps of one module. Each method raises FarmError and OSError."""
+
+    def __init__(self, config: ModuleConfig, group: ControlGroup) -> None:
+        self._config = config
+        self._group = group
+
+    async def of_standby(self, replicas: Iterable[tuple[str, Path]]) -> str:
+        """Stamp this boot, the packages and all settings. `replicas`: each directory, and where it can be read."""
+        config = self._config
+        skipped = " -o ".join(f"-path {shlex.quote(one)}" for one in _RESTLESS)
+        commands = [f"find {shlex.join(_OF_THE_SERVER)} -xdev \\( {skipped} \\) -prune -o ! -type d {_LIST}"]
+        commands.append(f"cat {shlex.quote(str(config.scripts))}/trial*")
+        commands += [_list_settings(*one) for one in replicas]
+        module = (config.services, config.unit_settings, config.environment, config.rules, config.checks, config.pair)
+        return _digest(boot_id(), _packages(), module, await self._checksum(commands))
+
+    async def of_primary(self) -> str:
+        """Stamp what the standby cannot see: the primary's packages, and the settings inside an image."""
+        pair = self._config.pair
+        in_image = pair.directories[:1] if pair and pair.image_bytes else ()
+        return _digest(_packages(), await self._checksum([_list_settings(one, Path(one)) for one in in_image]))
+
+    async def of_files(self, paths: Sequence[str]) -> str:
+        """Stamp single files by their absolute paths, whether they exist or not."""
+        return await self._checksum([f"find -H {shlex.quote(one)} -maxdepth 0 {_LIST}" for one in paths])
+
+    async def _checksum(self, commands: Sequence[str]) -> str:
+        """Run `commands` outside farmd's sandbox, in which other users' folders are closed."""
+        if not commands:
+            return ""
+        argv = self._group.command(["/bin/sh", "-c", f"({'; '.join(commands)}) 2>/dev/null | sort | cksum"])
+        try:
+            status, checksum = await run_outside(RunProgram(argv, {}, "/", self._group.name, _WITHIN_S, False))
+        except CheckNotRun as error:
+            raise OSError(str(error)) from error
+        if status:
+            raise OSError(checksum)
+        return checksum
+
+
+def _list_settings(directory: str, place: Path) -> str:
+    top = shlex.quote(str(place))
+    if Path(directory).is_relative_to("/etc"):
+        return f"find {top} ! -type d ! -name '.*' {_LIST}"
+    names = " -o ".join(f"-name '*.{suffix}'" for suffix in _SETTINGS)
+    catalogues = " ".join(f"{top}/{pattern}" for pattern in _CATALOGUES)
+    return f"find {top} -maxdepth 2 \\( {names} \\) {_LIST}; find {catalogues} -maxdepth 0 {_LIST}"
+
+
+def _packages() -> list[int]:
+    return [os.stat(file).st_mtime_ns for file in _PACKAGE_LISTS if os.path.exists(file)]
+
+
+def _digest(*parts: object) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]

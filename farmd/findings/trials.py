@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a standby's drills say about it, for `status` and the console. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ModuleData, TrialData
+
+
+def failure_of(trial: TrialData) -> str:
+    """Return why the standby would not serve, or "". Release f4aa1ade lacks the key `failure`."""
+    return trial.get("failure", "" if trial["good"] else trial["text"])
+
+
+def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
+    """Return when a standby last passed its drill, or why it has none. "" for a node that is no standby."""
+    trial = module.get("trial")
+    if trial is None or module["state"] != "SECOND":
+        return ""
+    name = module["name"]
+    if cause := trial.get("impossible"):
+        return f"the standby of {name} cannot be tried: {cause}. `farmctl drill {name}` tests a real switchover"
+    if passed_at := trial.get("passed_at", trial["at"] if trial["good"] else ""):
+        text = f"the standby of {name} last passed its drill {when(passed_at)}"
+    else:
+        text = f"the standby of {name} has not passed a drill yet"
+    if trial["running"]:
+        return f"{text}; one is running"
+    if trial.get("automatic") is False:
+        return f'{text}. For drills after each change, set trial = "auto" with `farmctl module edit {name}`'
+    return text

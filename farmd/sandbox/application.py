@@ -1,0 +1,129 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts an application's units in the sandbox, and waits until it answers as its clients expect."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.base import programs
+from farmd.base.errors import FarmError
+from farmd.base.phrases import duration
+from farmd.checks.kinds import build
+from farmd.checks.probe import CheckContext, CheckFailed
+from farmd.findings.catalogue.trials import SANDBOX_WITHOUT_SYSTEMD
+from farmd.host import cgroups, systemd
+from farmd.host.net.listeners import is_served
+from farmd.model.rules import at_port
+from farmd.sandbox import files, units
+from farmd.sandbox.job import SandboxApplication
+
+_BOOT_S = 60.0
+_START_S = 3600.0
+"""For a unit without a time limit of its own."""
+_POLL_S = 0.3
+_STAYS_S = 1.0
+"""An application must still run this long after its first answer. Some open their port before their data."""
+_TAIL_BYTES = 64 * 1024
+
+
+async def start(application: SandboxApplication, within_s: float) -> str:
+    """Return what the application has answered, at most `within_s` after its start. Raises CheckFailed, FarmError."""
+    await _wait_for_systemd()
+    for unit in application.services:
+        try:
+            end = await programs.run_async(["systemctl", "start", "--", unit], _START_S)
+        except TimeoutError:
+            raise CheckFailed(f"{unit} has not started within {duration(_START_S)}") from None
+        if end.failure:
+            raise CheckFailed(f"{unit} {(await systemd.show(unit)).why_not_running}")
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + within_s
+    while True:
+        await _check_running(application)
+        try:
+            answer = await _ask(application)
+            break
+        except CheckFailed:
+            if now_s() > until_s:
+                raise
+        await asyncio.sleep(_POLL_S)
+    await asyncio.sleep(_STAYS_S)
+    await _check_running(application)
+    return answer
+
+
+async def _wait_for_systemd() -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_BOOT_S):
+            while True:
+                await asyncio.sleep(_POLL_S)
+                with suppress(FarmError):
+                    if (await systemd.show(units.JOURNAL)).runs:
+                        return
+    raise SANDBOX_WITHOUT_SYSTEMD.error(within_s=_BOOT_S)
+
+
+async def _check_running(application: SandboxApplication) -> None:
+    """Raises CheckFailed if the application has ended. The unit of an init script stays active without a process."""
+    states = {unit: await systemd.show(unit) for unit in application.units}
+    for unit in application.services:
+        if not states[unit].runs:
+            raise CheckFailed(f"{unit} {states[unit].why_not_running}")
+    groups = (cgroups.mount() / one.cgroup.lstrip("/") for one in states.values() if one.cgroup)
+    if not any(map(cgroups.processes_in, groups)) and (port := _closed_port(application)):
+        raise CheckFailed(f"its processes have ended, and nothing listens on {port}")
+
+
+def _closed_port(application: SandboxApplication) -> str:
+    for protocol, host, port in application.ports:
+        if not is_served(protocol, ip_address(host), range(port, port + 1)):
+            return f"{at_port(ip_address(host), port)}/{protocol}"
+    return ""
+
+
+async def _ask(application: SandboxApplication) -> str:
+    # Connect only to open ports: a refused connection would count as the application's (`has_called_in_vain`).
+    if port := _closed_port(application):
+        raise CheckFailed(f"nothing listens on {port}")
+    around = CheckContext(reached=lambda host: application.reached.get(host, host))
+    answers = []
+    for check in application.checks:
+        try:
+            async with asyncio.timeout(check.timeout_s):
+                answers.append(await build(check, around).poll())
+        except TimeoutError:
+            raise CheckFailed(f"{check.target} does not answer within {check.timeout_s:g} s") from None
+    return ", ".join(answers) or ("it listens on its ports" if application.ports else "it runs")
+
+
+def logged() -> tuple[list[str], list[str]]:
+    """Return the last lines that the application has logged, and systemd's own errors."""
+    programs.run(["journalctl", "--sync"], _BOOT_S)
+    journal = programs.run(["journalctl", "--quiet", "--all", "--output=json", "--lines=500"], _BOOT_S)
+    own: list[str] = []
+    of_systemd: list[str] = []
+    for entry in map(json.loads, filter(None, journal.output.split("\n"))):
+        message = entry.get("MESSAGE") or ""
+        lines = (message if isinstance(message, str) else bytes(message).decode(errors="replace")).splitlines()
+        if entry.get("_PID") == "1":
+            of_systemd += lines if entry.get("PRIORITY", "") <= "4" else []
+        elif entry.get("_TRANSPORT") != "driver":
+            own += lines
+    for folder, subfolders, names in os.walk(files.LOGS):
+        subfolders[:] = [one for one in subfolders if not os.path.ismount(Path(folder, one))]
+        own += [line for name in names for line in tail(Path(folder, name))]
+    return own, of_systemd
+
+
+def tail(log: Path) -> list[str]:
+    """Return the last lines of a text file; none of any other file."""
+    with suppress(OSError), open(os.open(log, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
+        if b"\0" not in (data := file.read(_TAIL_BYTES)):
+            return data.decode(errors="replace").strip().splitlines()
+    return []

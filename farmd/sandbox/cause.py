@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Picks from an application's log the words that say why it failed. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from farmd.base.terminal import printable
+
+_GRAVE = re.compile(r"\b(fatal|panic|emerg|crit(ical)?)\b|\[error\]|error:|level=error", re.IGNORECASE)
+_BAD = re.compile(
+    r"error|denied|in use|unknown|unrecognized|invalid|no such|not found|not exist|cannot|can't|could not|unable"
+    r"|fail|refused|unreachable|line \d",
+    re.IGNORECASE,
+)
+_HARMLESS = re.compile(r"\b(warn(ing)?|note|info)\b", re.IGNORECASE)
+_TIME = re.compile(r"^\d{4}-\d\d-\d\d[ T]+[\d:.,]+Z?( [A-Z]{3,4}(?= \[))?( \[\d+\])? ")
+_PATH = re.compile(r"(?<![\w./:])(?:/[\w.@+-]*\w)+")
+_MOST_CHARACTERS = 300
+
+
+def cause_in(lines: Sequence[str]) -> str:
+    """Return the first grave line with the complaint next to it, else the first complaints; "" if there are none."""
+    bad = [at for at, line in enumerate(lines) if _BAD.search(line) and not _HARMLESS.search(line)]
+    grave = next((at for at, line in enumerate(lines) if _GRAVE.search(line)), None)
+    chosen = bad[:2] if grave is None else sorted({grave, *(at for at in bad if grave - 2 <= at <= grave + 1)})
+    return "; ".join(dict.fromkeys(quoted(_TIME.sub("", lines[at])) for at in chosen))
+
+
+def quoted(line: str) -> str:
+    """Return a line in a form that fits into a finding."""
+    return printable(" ".join(line.split())[:_MOST_CHARACTERS])
+
+
+def paths_in(text: str) -> tuple[str, ...]:
+    """Return the absolute paths in an application's words."""
+    return tuple(dict.fromkeys(_PATH.findall(text)))
