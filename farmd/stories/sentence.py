@@ -293,7 +293,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
             since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, owners)), True
     text = f"{draft.module} moved to {node}, because {cause}"
     if served is None:
-        return replace(_not_served_yet(draft, cause, text), departure=departure)
+        return replace(_not_served_yet(draft, cause), departure=departure)
     waited_ms = served.at_ms - since_ms
     lasting = (text, f"Clients waited {outage(waited_ms, is_longer=is_longer)}")
     return StoryText(
@@ -301,7 +301,8 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     )
 
 
-def _not_served_yet(draft: Draft, cause: str, text: str) -> StoryText:
+def _not_served_yet(draft: Draft, cause: str) -> StoryText:
+    text = f"{draft.nodes[0]} began to take {draft.module} over, because {cause}"
     present = f"It does not serve there yet: see `farmctl module show {draft.module}`"
     return _unfinished(StoryText(cause, (text,)), present)
 
@@ -335,7 +336,7 @@ def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) 
     cause = f"{listed(sorted(starts))} had lost power or {'were' if len(starts) > 1 else 'was'} rebooted"
     text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}"
     if served is None:
-        return _not_served_yet(draft, cause, text)
+        return _not_served_yet(draft, cause)
     waited_ms = served.at_ms - min(starts.values())
     return StoryText(cause, (text, f"Clients waited at least {span(waited_ms)}"), waited_ms)
 

@@ -405,7 +405,7 @@ FAULTS = (
     ),
     Fault(
         "a job that runs on one server cannot start there any more",
-        "job (moved to .* gave it up|on .* was left stopped).*the licence server says no",
+        "job ((moved to|over,) .* gave it up|on .* was left stopped).*the licence server says no",
         World.break_job,
         World.mend_job,
         "job",

@@ -693,6 +693,11 @@ def test_a_takeover_right_after_a_standby_drill_has_a_story_of_its_own() -> None
     assert [draft.kind for draft in book.drafts] == kinds
 
 
+def test_a_module_has_not_moved_before_it_serves() -> None:
+    book, moments = hear("node2", [event(1, 0, "module.takes_over", module="db", cause="node1 is gone")])
+    assert compose(book.drafts[0], moments, ["db"]).lasting == ("node2 began to take db over, because node1 is gone",)
+
+
 def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits() -> None:
     book, moments = hear("node2", [*lost(0, cut=1), event(20, 1100, "module.takes_over", module="db")])
     assert "Another server began to take db over" in compose(book.drafts[0], moments, ["db"]).text
