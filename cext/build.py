@@ -127,7 +127,7 @@ def build_mirrorfs(root: Path) -> Path:
         raise BuildError(_missing("<openssl/ssl.h>", "libssl-dev", "openssl-devel"))
     with tempfile.TemporaryDirectory() as scratch:
         glue = Path(scratch) / "_mirrorfs.c"
-        glue.write_text(_mirrorfs_source((folder / "api.h").read_text()))
+        glue.write_text(_mirrorfs_source((root / "cext/keeper.h").read_text() + (folder / "api.h").read_text()))
         command = [*compiler, "-std=gnu11", "-O2", "-g0", "-fPIC", "-shared", "-pthread", "-Wall", "-Wextra", "-Werror"]
         command += ["-Wno-unused-parameter", f"-I{folder}", f"-I{includes}", str(glue)]
         libraries = ["-lssl", "-lcrypto", "-lxxhash"]
@@ -140,6 +140,7 @@ def _mirrorfs_source(api: str) -> str:
 
     ffi = cffi.FFI()
     ffi.cdef("\n".join(line for line in api.splitlines() if not line.startswith("#")))
+    ffi.cdef('extern "Python" int keeper_callback(void *, int, int, const char *, uint64_t, uint64_t);')
     ffi.set_source("farmd._mirrorfs", '#include "api.h"')
     with tempfile.TemporaryDirectory() as folder:
         generated = Path(folder) / "generated.c"

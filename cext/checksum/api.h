@@ -32,6 +32,8 @@ enum checksum_finding {
 	CHECKSUM_UNREADABLE = 8 // the source cannot read it, its path is too long, or either side has a mount there
 };
 
+struct keeper; // ../keeper.h
+
 struct checksum_options {
 	int root_fd; // the directory to compare
 	int in_fd;   // the connection; may be the same as out_fd
@@ -45,14 +47,15 @@ struct checksum_options {
 	// While this file is not empty, the target's copy is still as before the resync. The target empties the file
 	// durably before its first change. NULL: none.
 	const char *before_path;
-	const char *excluded; // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
-	uint32_t mode;	      // enum checksum_mode. The source ignores mode, reads, resume and probe_bytes
-	uint32_t reads;	      // enum checksum_reads
-	uint32_t threads;     // in each of this side's two pools; 0 counts as 1
-	uint32_t timeout_ms;  // milliseconds of the peer's silence after which the run fails
-	uint32_t resume;      // skip what an interrupted run has found equal, whatever `reads` says
-	uint32_t probe_bytes; // CHECKSUM_DIFF: bytes to send to measure the link
-	uint32_t from_disk;   // read contents from the disk: the page cache may show data that the disk lost
+	const struct keeper *keeper; // keeps what the target overwrites; NULL: nothing is kept
+	const char *excluded;	     // exclusion patterns, one a line (exclude.h), the same on both sides; NULL: none
+	uint32_t mode;		     // enum checksum_mode. The source ignores mode, reads, resume and probe_bytes
+	uint32_t reads;		     // enum checksum_reads
+	uint32_t threads;	     // in each of this side's two pools; 0 counts as 1
+	uint32_t timeout_ms;	     // milliseconds of the peer's silence after which the run fails
+	uint32_t resume;	     // skip what an interrupted run has found equal, whatever `reads` says
+	uint32_t probe_bytes;	     // CHECKSUM_DIFF: bytes to send to measure the link
+	uint32_t from_disk;	     // read contents from the disk: the page cache may show data that the disk lost
 	// Every write to the source that began before this time of the wall clock has ended.
 	// 0: the run assumes that no write is under way when it begins.
 	int64_t settled_ns;

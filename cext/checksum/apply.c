@@ -12,7 +12,7 @@
 #include "../metadata.h"
 #include "apply.h"
 
-int apply_make(int folder, const struct entry_message *wanted)
+static int make(int folder, const struct entry_message *wanted)
 {
 	uint32_t type = wanted->meta.mode & S_IFMT;
 	int fd;
@@ -30,6 +30,13 @@ int apply_make(int folder, const struct entry_message *wanted)
 	default:
 		return mknodat(folder, wanted->name, type | 0600, makedev(wanted->meta.major, wanted->meta.minor));
 	}
+}
+
+int apply_make(const struct keeper *keeper, int folder, const struct entry_message *wanted)
+{
+	if (keep_name(keeper, KEEP_NAME, folder, wanted->name) || make(folder, wanted))
+		return -1;
+	return keep_name(keeper, KEEP_MADE, folder, wanted->name);
 }
 
 struct deletion {
@@ -125,13 +132,16 @@ static int delete_tree(struct run *run, int parent, const char *name, struct scr
 
 int apply_delete(struct run *run, int folder, const char *name, int is_folder, struct scratch *scratch)
 {
+	if (keep_name(run->options->keeper, KEEP_REMOVED, folder, name))
+		return -1;
 	if (is_folder && delete_tree(run, folder, name, scratch))
 		return -1;
 	return unlinkat(folder, name, is_folder ? AT_REMOVEDIR : 0) && errno != ENOENT ? -1 : 0;
 }
 
 // Makes a directory at `path`, whose last part is `name`. If something else is there, deletes that first.
-static int make_folder(int root, const char *path, const char *name, folder_made made, void *context)
+static int make_folder(const struct keeper *keeper, int root, const char *path, const char *name, folder_made made,
+		       void *context)
 {
 	size_t above = name > path ? (size_t)(name - path) - 1 : 0;
 	char parent[PATH_BYTES] = "";
@@ -143,14 +153,15 @@ static int make_folder(int root, const char *path, const char *name, folder_made
 
 	if (there && S_ISDIR(entry.meta.mode))
 		return 0;
-	if (fd < 0 || (there && unlinkat(fd, name, 0) && errno != ENOENT) ||
-	    (make_directory(fd, name) && errno != EEXIST))
+	if (fd < 0 || keep_name(keeper, KEEP_REMOVED, fd, name) || (there && unlinkat(fd, name, 0) && errno != ENOENT))
+		return -1;
+	if (make_directory(fd, name) ? errno != EEXIST : keep_name(keeper, KEEP_MADE, fd, name))
 		return -1;
 	made(context, path, there);
 	return 0;
 }
 
-int apply_folder(int root, const char *folder, folder_made made, void *context)
+int apply_folder(const struct keeper *keeper, int root, const char *folder, folder_made made, void *context)
 {
 	char path[PATH_BYTES], *slash;
 	int fd = tree_open_folder(root, folder);
@@ -162,7 +173,7 @@ int apply_folder(int root, const char *folder, folder_made made, void *context)
 		slash = strchr(name, '/');
 		if (slash)
 			*slash = 0;
-		if (make_folder(root, path, name, made, context))
+		if (make_folder(keeper, root, path, name, made, context))
 			return -1;
 		if (slash)
 			*slash = '/';

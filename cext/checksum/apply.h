@@ -4,17 +4,18 @@
 #ifndef CHECKSUM_APPLY_H
 #define CHECKSUM_APPLY_H
 
+#include "../keep.h"
 #include "message.h"
 
 // Opens a directory of the target. Makes the directory and its parents if they are missing, and replaces anything else
 // that has their names. Calls `made` for each new directory; `replaced`: something else was there. -1 and errno.
 typedef void (*folder_made)(void *context, const char *folder, int replaced);
-int apply_folder(int root, const char *folder, folder_made made, void *context);
+int apply_folder(const struct keeper *keeper, int root, const char *folder, folder_made made, void *context);
 // Deletes `name` and all below it. `folder` is the open directory that holds it. Gives up if the run stops.
 // Does not enter other mounts: EBUSY or EXDEV.
 int apply_delete(struct run *run, int folder, const char *name, int is_folder, struct scratch *scratch);
 // Makes a new entry: an empty file, a directory, symlink, device, FIFO or socket.
-int apply_make(int folder, const struct entry_message *wanted);
+int apply_make(const struct keeper *keeper, int folder, const struct entry_message *wanted);
 // Sets owner, attributes, mode and time; `fd` may be O_PATH. The owner comes first, because changing the owner clears
 // bits of the mode and file capabilities. If `xattrs` is NULL, the attributes are not written.
 int apply_meta(int fd, const struct meta *meta, const struct buffer *xattrs);

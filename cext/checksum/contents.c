@@ -126,13 +126,23 @@ static int drop_bad_end(const struct file_job *job, uint64_t offset)
 	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;
 }
 
+// Call this before a range of the job's file changes. 0, or -1 and errno.
+static int before_range(struct target *target, const struct file_job *job, int kind, uint64_t offset, uint64_t length)
+{
+	if (before_change(target))
+		return -1;
+	return job->is_new ? 0 : keep_range(keeper_of(target), kind, job->fd, offset, length);
+}
+
 // Gives the file the source's size. If drop_bad_end() must drop the last block for that, the comparison that follows
 // finds that the block differs.
-static int resize(const struct file_job *job, uint64_t old_size)
+static int resize(struct target *target, const struct file_job *job, uint64_t old_size)
 {
-	uint64_t kept = old_size < job->meta.size ? old_size : job->meta.size;
+	uint64_t from = resized_from(old_size, job->meta.size);
 
-	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, kept / BLOCK_SIZE * BLOCK_SIZE) : 0;
+	if (before_range(target, job, KEEP_DISCARDED, from, TO_THE_END))
+		return -1;
+	return ftruncate(job->fd, (off_t)job->meta.size) ? drop_bad_end(job, from) : 0;
 }
 
 // Opens the job's file by its name, which the stream may change at any moment. Returns as job_open() does.
@@ -176,7 +186,7 @@ static int job_open(struct target *target, struct file_job *job)
 		posix_fadvise(job->fd, 0, 0, POSIX_FADV_DONTNEED);
 	}
 	job->other_size = now.meta.size != job->meta.size;
-	if (job->other_size && target->writes && (before_change(target) || resize(job, now.meta.size)))
+	if (job->other_size && target->writes && resize(target, job, now.meta.size))
 		return target_fail(target, errno, "changing the size of", job->folder->path, job->name);
 	return 0;
 }
@@ -355,7 +365,8 @@ int contents_blocks(struct target *target, struct slot *slot, struct reader *bod
 
 	if (body->bad || !range_fits(target, slot, offset, length))
 		return bad_range(target);
-	if (before_change(target) || write_range(slot->job, offset, body->at, length))
+	if (before_range(target, slot->job, KEEP_OVERWRITTEN, offset, length) ||
+	    write_range(slot->job, offset, body->at, length))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	// Starts the write to the disk now, so that less is left for the sync at the end.
 	if (!slot->job->is_new && slot->job->meta.size > SMALL_FILE)
@@ -370,7 +381,8 @@ int contents_zeros(struct target *target, struct slot *slot, struct reader *body
 
 	if (body->bad || !range_fits(target, slot, offset, length))
 		return bad_range(target);
-	if (before_change(target) || zero_range(slot->job, offset, length, hole))
+	if (before_range(target, slot->job, KEEP_DISCARDED, offset, length) ||
+	    zero_range(slot->job, offset, length, hole))
 		return target_fail(target, errno, "writing", slot->job->folder->path, slot->job->name);
 	return 0;
 }

@@ -76,7 +76,8 @@ int before_change(struct target *target)
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
 		    const char *folder, const char *name)
 {
-	if (fd >= 0 && !before_change(target) && !apply_meta(fd, meta, xattrs))
+	if (fd >= 0 && !before_change(target) && !keep_attributes(keeper_of(target), fd) &&
+	    !apply_meta(fd, meta, xattrs))
 		return 0;
 	return target_fail(target, errno, "setting owner, mode, time or attributes of", folder, name);
 }

@@ -65,7 +65,7 @@ static int open_folder(struct target *target, struct listing *listing)
 
 	listing->is_mounted_over = listing->fd < 0 && errno == EXDEV;
 	if (is_missing && target->writes && before_change(target) == 0)
-		listing->fd = apply_folder(root, path, folder_was_made, target);
+		listing->fd = apply_folder(keeper_of(target), root, path, folder_was_made, target);
 	if (listing->fd >= 0 || listing->is_mounted_over || (is_missing && !target->writes))
 		return 0;
 	return target_fail(target, errno, "opening", path, "");

@@ -45,8 +45,8 @@ static int create(struct target *target, struct listing *listing, const struct e
 {
 	struct entry mine = {0};
 
-	if (target->writes &&
-	    (before_change(target) || apply_make(listing->fd, wanted) || tree_stat(listing->fd, wanted->name, &mine)))
+	if (target->writes && (before_change(target) || apply_make(keeper_of(target), listing->fd, wanted) ||
+			       tree_stat(listing->fd, wanted->name, &mine)))
 		return target_fail(target, errno, "creating", listing->folder->path, wanted->name);
 	if (S_ISDIR(wanted->meta.mode)) {
 		char path[PATH_BYTES];
@@ -71,7 +71,7 @@ static int make_link(struct target *target, struct listing *listing, const struc
 {
 	const struct linked_inode *other = links_find(links_of(target, listing), wanted->inode);
 
-	if (!before_change(target) &&
+	if (!before_change(target) && !keep_name(keeper_of(target), KEEP_NAME, listing->fd, wanted->name) &&
 	    !apply_link(target->run.options->root_fd, other->path, other->target, listing->fd, wanted->name))
 		return 0;
 	if (errno == ESTALE || errno == ENOENT || errno == ELOOP)

@@ -12,6 +12,9 @@
 #include "target.h"
 
 #define LISTINGS 16u // most lists under way
+// Answers wait for the undo log until they have this size or age.
+#define HELD_BYTES (16u << 20)
+#define HELD_NS	   250000000u
 
 static void scan_one(void *context, void *item, struct scratch *scratch)
 {
@@ -142,6 +145,54 @@ static int take_answer(struct target *target, struct frame *frame)
 	return run_fail(&target->run, EPROTO, "the peer sent invalid data: an answer that does not fit the request");
 }
 
+static int take_held(struct target *target)
+{
+	struct reader all = read_buffer(&target->held.frames);
+
+	target->held.frames.used = 0;
+	target->held.finished = 0;
+	while (all.at < all.end) {
+		struct frame frame = {.type = take_u8(&all)};
+		uint32_t length = take_u32(&all);
+		const unsigned char *body = take(&all, length);
+
+		frame.body = (struct reader){body, body + length, 0};
+		if (take_answer(target, &frame))
+			return -1;
+	}
+	return 0;
+}
+
+// Holds back an answer that would wait for the undo log, and those behind it, while more answers are sure to come.
+static int take_or_hold(struct target *target, struct frame *frame)
+{
+	struct held_answers *held = &target->held;
+	struct reader body = frame->body;
+	size_t length = (size_t)(body.end - body.at);
+	const struct slot *slot = slot_of(target, &body);
+
+	if (!slot)
+		return -1;
+	int needs_sync = is_keeping(keeper_of(target)) && foresee(target, slot, frame->type, body);
+
+	if (!held->frames.used) {
+		if (!needs_sync)
+			return take_answer(target, frame);
+		held->since_ns = steady_ns();
+	}
+	put_u8(&held->frames, frame->type);
+	put_u32(&held->frames, (uint32_t)length);
+	put(&held->frames, frame->body.at, length);
+	if (held->frames.failed)
+		return run_fail(&target->run, ENOMEM, "out of memory");
+	held->finished +=
+	    frame->type == FRAME_SEGMENT_END || (frame->type == FRAME_ENTRIES && take_u8(&body) & ENTRIES_LAST);
+	if (held->finished < target->slots_in_use && held->frames.used < HELD_BYTES &&
+	    steady_ns() - held->since_ns < HELD_NS)
+		return 0;
+	return take_held(target);
+}
+
 static int take_frame(struct target *target)
 {
 	struct frame frame;
@@ -163,7 +214,7 @@ static int take_frame(struct target *target)
 		target->committed = 1;
 		return 0;
 	default:
-		return take_answer(target, &frame);
+		return take_or_hold(target, &frame);
 	}
 }
 
@@ -380,6 +431,7 @@ static void clean_up(struct target *target)
 	pool_stop(&target->scanners);
 	pool_stop(&target->hashers);
 	jobs_free(target);
+	buffer_free(&target->held.frames);
 	for (unsigned int i = 0; i < WINDOW; i++)
 		listing_free(target->slots[i].listing);
 	todo_free(&target->todo);

@@ -79,6 +79,13 @@ struct slot {
 	uint8_t flags;
 };
 
+// Answers that wait for one sync of the undo log.
+struct held_answers {
+	struct buffer frames;  // each as {u8 type, u32 length, body}
+	unsigned int finished; // requests whose last answer is among them
+	uint64_t since_ns;
+};
+
 struct target {
 	struct run run;
 	struct memo memo;
@@ -96,6 +103,7 @@ struct target {
 	struct links links[1 + PARTS_MAX];
 	struct slot slots[WINDOW];
 	unsigned int slots_in_use;
+	struct held_answers held;
 	uint32_t next_number;
 	struct file_job *first_job, *last_job; // jobs with bytes still to ask for
 	int writes;			       // a copying pass, not only a reporting pass
@@ -147,6 +155,20 @@ static inline struct digest name_key(struct target *target, const char *name)
 {
 	return digest_of(&target->run.secret, name, strlen(name));
 }
+
+static inline const struct keeper *keeper_of(const struct target *target)
+{
+	return target->writes ? target->run.options->keeper : NULL;
+}
+
+// From where on a file's contents may be lost when it gets another size: see resize() in contents.c.
+static inline uint64_t resized_from(uint64_t old_size, uint64_t size)
+{
+	return (old_size < size ? old_size : size) / BLOCK_SIZE * BLOCK_SIZE;
+}
+
+// foresee.c: whether this answer, whose `body` follows the request's number, would wait for a sync of the undo log
+int foresee(struct target *target, const struct slot *slot, uint8_t type, struct reader body);
 
 // classify.c: compares an entry of the source's list (`wanted`) with the target's entry of that name (`mine`)
 struct verdict {

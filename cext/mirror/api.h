@@ -4,6 +4,7 @@
 #define FARM_MIRROR_API_H
 
 #include <stdint.h>
+#include "../keeper.h"
 
 // What waits for the peer. strict: writes, renames and syncs. barrier: renames and syncs. async: nothing. In each mode
 // changes also wait while the peer is too far behind: see must_wait() in stream.c.
@@ -170,6 +171,8 @@ int mirror_open_regular(int dir, const char *name, int flags);
 int mirror_open_below(int root, const char *path, int flags);
 int mirror_open_part(int root, const char *name);
 int mirror_has_parts(int root);
+// Opens a directory by its handle through the mount of `root` or of its part, also in the cage. Or -errno.
+int mirror_open_folder_by_handle(int root, const struct mirror_handle *handle);
 
 // The functions of ../metadata.h. 0 or -errno.
 int mirror_give_owner(int fd, uint32_t uid, uint32_t gid);
@@ -185,9 +188,10 @@ struct receiver_config {
 	struct mirror_tls *tls;
 	int stop_fd; // if this is readable, the receiver ends when it next waits for frames or for room
 	uint64_t stream_id;
-	uint64_t epoch;	      // a frame with another epoch ends the stream
-	const char *excluded; // patterns of what the primary may not touch, one a line (exclude.h); or NULL
-	int receiver_folder;  // folder with the files "untrusted" and "before" (syncs.c); or -1
+	uint64_t epoch;		     // a frame with another epoch ends the stream
+	const char *excluded;	     // patterns of what the primary may not touch, one a line (exclude.h); or NULL
+	int receiver_folder;	     // folder with the files "untrusted" and "before" (syncs.c); or -1
+	const struct keeper *keeper; // keeps what the stream changes until the resync has ended; or NULL
 };
 
 struct receiver_result {

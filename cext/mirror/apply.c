@@ -11,7 +11,11 @@
 #include <linux/fs.h>
 #include "../bulk.h"
 #include "../exclude.h"
+#include "../keep.h"
 #include "receiver.h"
+
+// The undo log keeps whole blocks of this size around a write, so that a run of small writes waits for few syncs.
+#define KEPT_BYTES (256u << 10)
 
 struct job {
 	struct receiver *receiver;
@@ -93,6 +97,8 @@ static int do_make(struct job *job)
 	writable = fd >= 0;
 	if (!error && !writable)
 		error = fd = inode_lookup(job->fd, job->name, O_PATH);
+	if (error >= 0) // If this fails, so does the next change.
+		keep_name(job->receiver->config->keeper, KEEP_MADE, fd, "");
 	return error < 0 ? error : add_inode(job, fd, writable);
 }
 
@@ -277,6 +283,61 @@ static int prepare(struct job *job, const char *payload)
 	return job->fd < 0 ? job->fd : 0;
 }
 
+static int keep_written(const struct keeper *keeper, int fd, uint64_t offset, uint64_t length)
+{
+	uint64_t before = offset % KEPT_BYTES, blocks = (before + length + KEPT_BYTES - 1) / KEPT_BYTES;
+
+	return or_errno(keep_range(keeper, KEEP_OVERWRITTEN, fd, offset - before, blocks * KEPT_BYTES));
+}
+
+static int keep_renamed(const struct keeper *keeper, struct job *job)
+{
+	int kind = job->frame->mode & RENAME_EXCHANGE ? KEEP_NAME : KEEP_REMOVED;
+	int to = fid_get(job->receiver, job->other);
+	int error = to < 0 ? to : or_errno(keep_name(keeper, KEEP_NAME, job->fd, job->name));
+
+	if (!error)
+		error = or_errno(keep_name(keeper, kind, to, job->second));
+	fid_put(job->other, to);
+	return error;
+}
+
+// The stream begins before the resync's changes are durable. Until they are, the undo log must keep what it changes.
+static int keep_old_state(const struct keeper *keeper, struct job *job)
+{
+	const struct frame *frame = job->frame;
+
+	switch (frame->op) {
+	case WIRE_BIND:
+	case WIRE_TMPFILE:
+	case WIRE_SYNC:
+	case WIRE_SYNCFS:
+		return 0;
+	case WIRE_CREATE:
+	case WIRE_MKDIR:
+	case WIRE_MKNOD:
+	case WIRE_SYMLINK:
+	case WIRE_LINK:
+		return or_errno(keep_name(keeper, KEEP_NAME, job->fd, job->name));
+	case WIRE_UNLINK:
+	case WIRE_RMDIR:
+		return or_errno(keep_name(keeper, KEEP_REMOVED, job->fd, job->name));
+	case WIRE_RENAME:
+		return keep_renamed(keeper, job);
+	case WIRE_WRITE:
+		return keep_written(keeper, job->fd, frame->offset, frame->size);
+	case WIRE_COPY:
+		return keep_written(keeper, job->fd, frame->offset, frame->length);
+	case WIRE_TRUNCATE:
+		return or_errno(keep_range(keeper, KEEP_DISCARDED, job->fd, frame->length, TO_THE_END));
+	case WIRE_ALLOCATE: // FUSE passes no mode on that shifts contents
+		return or_errno(keep_range(keeper, KEEP_DISCARDED, job->fd, frame->offset,
+					   frame->mode & ~(uint32_t)FALLOC_FL_KEEP_SIZE ? frame->length : 0));
+	default:
+		return or_errno(keep_attributes(keeper, job->fd));
+	}
+}
+
 int apply_frame(struct receiver *receiver, const struct frame *frame, const char *payload)
 {
 	struct job job;
@@ -307,7 +368,10 @@ int apply_frame(struct receiver *receiver, const struct frame *frame, const char
 		return 0;
 	if (error)
 		return error;
-	error = steps[frame->op].run(&job);
+	if (is_keeping(receiver->config->keeper))
+		error = keep_old_state(receiver->config->keeper, &job);
+	if (!error)
+		error = steps[frame->op].run(&job);
 	if (frame->op == WIRE_WRITE)
 		note_written(frame->offset, frame->size);
 	else if (frame->op == WIRE_ALLOCATE || frame->op == WIRE_COPY)

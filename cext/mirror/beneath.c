@@ -16,6 +16,17 @@ int mirror_open_below(int root, const char *path, int flags)
 	return or_errno(open_below(root, path, flags | O_NOFOLLOW));
 }
 
+int mirror_open_folder_by_handle(int root, const struct mirror_handle *handle)
+{
+	struct parts parts;
+	int result = parts_open(&parts, root);
+
+	if (!result)
+		result = handle_open(&parts, handle, O_RDONLY | O_DIRECTORY);
+	parts_close(&parts);
+	return result;
+}
+
 int mirror_open_regular(int dir, const char *name, int flags)
 {
 	return or_errno(open_regular(dir, name, flags));

@@ -41,6 +41,16 @@ class AgentPeer(TypedDict, total=False):
     unwritable: bool
 
 
+class AgentSnapshot(TypedDict):
+    """The last consistent state of a half-synced replica."""
+
+    generation: str
+    at: str | None
+    """It lacks what was written since then. None: release f4aa1ade has made it."""
+    bytes: int
+    """The size of its undo logs."""
+
+
 class AgentStatus(TypedDict, total=False):
     """A mirror without an agent has only its settings and its state. An older agent lacks the newer keys."""
 
@@ -68,6 +78,10 @@ class AgentStatus(TypedDict, total=False):
     consistent: bool
     half_synced: bool
     has_snapshot: bool
+    """`promote --accept stale` would restore `snapshot` now: no primary is connected."""
+    snapshot: AgentSnapshot | None
+    snapshot_trouble: str
+    """Why there is no snapshot, or that its room may run out."""
     newer: str | None
     old_application: bool
     history: list[dict[str, Any]]

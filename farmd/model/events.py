@@ -85,6 +85,8 @@ class MirrorEventType(StrEnum):
     DISK_HANGS = "mirror.disk-hangs"
     DISK_ANSWERS = "mirror.disk-answers"
     DISK_FULL = "mirror.disk-full"
+    SNAPSHOT_AT_RISK = "mirror.snapshot-at-risk"
+    """The resync that begins may overwrite more than the target has room to keep."""
     SNAPSHOT_LOST = "mirror.snapshot-lost"
     SET_ASIDE = "mirror.set-aside"
     PEER_SLOW = "mirror.peer-slow"

@@ -49,6 +49,12 @@ def give_owner_and_mode(fd: int, like: os.stat_result) -> None:
         checked(c.mirror_give_mode(fd, stat.S_IMODE(like.st_mode)))
 
 
+def give_size(fd: int, size: int) -> None:
+    """Truncate or extend an open file. One that has this size keeps its preallocated space. Raises OSError."""
+    if os.fstat(fd).st_size != size:
+        os.ftruncate(fd, size)
+
+
 def extended(fd: int, *, is_open: bool = False) -> dict[str, str]:
     """The extended attributes, in hexadecimal. `is_open`: `fd` is not O_PATH, which is quicker. Raises OSError."""
     path = fd if is_open else handles.through(fd)

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import struct
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -112,10 +113,33 @@ def sync_file_system(fd: int) -> None:
 
 def handle_of(fd: int, part: int = 0) -> bytes:
     """The handle of an open file or O_PATH descriptor in `part`. Raises OSError."""
+    kind, raw, _ = _name_to_handle(fd)
+    return pack(kind | part << _PART_SHIFT, raw)
+
+
+def mount_of(fd: int) -> int:
+    """The id of the mount through which `fd` was opened. Raises OSError."""
+    return _name_to_handle(fd)[2]
+
+
+def _name_to_handle(fd: int) -> tuple[int, bytes, int]:
     buffer, mount = libc.buffer(_HEAD.pack(_MAX_HANDLE_BYTES, 0) + bytes(_MAX_HANDLE_BYTES)), libc.buffer(4)
     libc.call("name_to_handle_at", fd, b"", buffer, mount, _AT_EMPTY_PATH)
     size, kind = _HEAD.unpack_from(buffer.raw)
-    return pack(kind | part << _PART_SHIFT, buffer.raw[_HEAD.size : _HEAD.size + size])
+    return kind, buffer.raw[_HEAD.size : _HEAD.size + size], _TYPE.unpack(mount.raw)[0]
+
+
+def link_inode(fd: int, folder: int, name: bytes) -> None:
+    """Give the inode behind `fd`, which may be O_PATH, a further name. Raises OSError."""
+    libc.call("linkat", fd, b"", folder, name, _AT_EMPTY_PATH)
+
+
+def open_folder_by_handle(root: int, handle: bytes) -> int:
+    """`open_by_handle` for a directory, in the one way that a confined process may use. Raises OSError."""
+    ffi, c = library()
+    raw = handle[_TYPE.size :]
+    wanted = ffi.new("struct mirror_handle *", [_TYPE.unpack_from(handle)[0], len(raw), list(raw)])
+    return checked(c.mirror_open_folder_by_handle(root, wanted))
 
 
 def open_by_handle(root: int, handle: bytes, flags: int) -> int:
@@ -197,9 +221,7 @@ def remove_at(folder: int, name: bytes) -> None:
         while left or above:
             if not left:
                 parent, left = above.pop()
-                fd = _replace_fd(fd, os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=fd))
-                if not os.path.samestat(os.fstat(fd), parent):
-                    raise OSError(errno.EBUSY, "a folder was moved while it was being removed")
+                fd = _replace_fd(fd, _open_parent(fd, parent))
                 os.rmdir(left.pop(), dir_fd=fd)
             elif _unlinked(fd, left[-1]):
                 left.pop()
@@ -209,6 +231,36 @@ def remove_at(folder: int, name: bytes) -> None:
                 left = list(map(os.fsencode, os.listdir(fd)))
     finally:
         os.close(fd)
+
+
+def each_below(folder: int, names: Iterable[bytes]) -> Generator[int]:
+    """Open with O_PATH each name that `remove_at` would remove, a folder before its contents. Raises OSError."""
+    fd = os.dup(folder)
+    left = list(names)
+    above: list[tuple[os.stat_result, list[bytes]]] = []
+    try:
+        while left or above:
+            if not left:
+                parent, left = above.pop()
+                fd = _replace_fd(fd, _open_parent(fd, parent))
+                continue
+            with opened(fd, left.pop(), os.O_PATH) as found:
+                if found is None:
+                    continue
+                yield found
+                if stat.S_ISDIR(os.fstat(found).st_mode):
+                    above.append((os.fstat(fd), left))
+                    fd = _replace_fd(fd, open_below(found, b"", os.O_RDONLY | os.O_DIRECTORY))
+                    left = list(map(os.fsencode, os.listdir(fd)))
+    finally:
+        os.close(fd)
+
+
+def _open_parent(folder: int, expected: os.stat_result) -> int:
+    with scoped(os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=folder)) as fd:
+        if not os.path.samestat(os.fstat(fd), expected):
+            raise OSError(errno.EBUSY, "a folder was moved while it was being removed")
+        return os.dup(fd)
 
 
 def _replace_fd(old: int, new: int) -> int:

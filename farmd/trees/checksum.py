@@ -2,7 +2,7 @@
 """The checksum engine: compares two directories, and can make the target equal to the source. Calls `cext/checksum/`.
 
 A *run*, or *pass*, has two ends (`ChecksumRun`) and a connection that the caller has made. Each node runs one end; only
-`farmd.mirror.node.local.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a
+`farmd.compat.snapshot` runs both on one node. C does the work, without the GIL. An end may keep a *memo*: a
 file that notes which files were equal, so that the next pass need not read those that are unchanged (`memo.h`).
 
 A *copying pass* (`PassMode.COPY`) makes the target equal. While it runs, the target is a mixture of old and new files.
@@ -116,6 +116,8 @@ class Options:
 
     The target empties it, durably, before its first change to the copy: that record no longer describes the copy then.
     """
+    keeper: int = 0
+    """`Keeper.address` of the undo log that keeps what the target overwrites; 0: none."""
     name: str = ""
     """What errors call the tree, if `root` means nothing to people."""
     memo_scope: int = 0
@@ -253,6 +255,7 @@ class ChecksumRun:
             "memo_path": memo or ffi.NULL,
             "memo_scope": options.memo_scope,
             "before_path": before or ffi.NULL,
+            "keeper": ffi.cast("struct keeper *", options.keeper),
             "excluded": ffi.new("char[]", b"\n".join(map(os.fsencode, options.excluded))),
             "mode": options.mode,
             "reads": options.reads,

@@ -83,8 +83,22 @@ def test_a_lost_commit_is_counted_and_is_a_broken_promise(tmp_path: Path, monkey
     part = Part(1, "sqlite", 1, SEED)
     with mutated(tmp_path, FORGETS_A_ROW), pytest.raises(BrokenPromise, match="commits are lost"):
         run(part)
-    shutil.rmtree(part.failed.rpartition("kept in ")[2].strip())
+    shutil.rmtree(part.failed.rpartition("kept in ")[2].splitlines()[0])
     assert part.tally.lost > 0
+
+
+KEEPS_NO_CONTENTS = """
+from farmd.trees.undo import log
+log._read = lambda fd, offset, length: b"?" * length
+"""
+
+
+@pytest.mark.rotates(1, group="controls")
+def test_a_resync_spoils_the_standby_if_its_old_contents_are_not_kept(tmp_path: Path) -> None:
+    part = Part(1, "sqlite", 1, SEED, ("resync",))
+    with mutated(tmp_path, KEEPS_NO_CONTENTS), pytest.raises(BrokenPromise, match="the old state is not back"):
+        run(part)
+    shutil.rmtree(part.failed.rpartition("kept in ")[2].splitlines()[0])
 
 
 def test_the_kills_are_shared_out_and_each_database_gets_its_part() -> None:

@@ -297,17 +297,17 @@ SLOW_SNAPSHOT = """
 import time
 from farmd.mirror.node.local import snapshot
 
-def share_tree(*places, share=snapshot.share_tree):
+def make(*values, make=snapshot.SnapshotFiles.make):
     time.sleep(3 * snapshot._WAIT_S)
-    share(*places)
+    make(*values)
 
-snapshot.share_tree = share_tree
+snapshot.SnapshotFiles.make = make
 """
 
 
 @rotates
 def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> None:
-    """As with many files. The primary tries again meanwhile, and no try may begin the snapshot anew."""
+    """As on a busy disk. The primary tries again meanwhile, and no try may begin the snapshot anew."""
     with mutated(tmp_path, SLOW_SNAPSHOT), TwoNodes("hss", disks=DISKS, disk=Btrfs) as nodes:
         one, two = begin(nodes)
         two.ctl("stop")

@@ -15,15 +15,20 @@ from unittest.mock import patch
 import pytest
 
 from farmd.base.errors import FarmError
+from farmd.base.files.handles import scoped
 from farmd.cli.mirror.directories import directories_of
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
 from farmd.mirror.datapath import guard_mounts, kernel_mounts
 from farmd.mirror.datapath.mount_places import new_mounts
 from farmd.mirror.datapath.packing import pack, unpack
+from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.model.nodes import NodeId
+from farmd.trees.undo.file import UndoFile
+from farmd.trees.undo.log import UndoLog
+from farmd.trees.undo.rollback import Rollback
 from tests.mirror.support.images import PlainImage
 from tests.mirror.support.nodes import Failed, TwoNodes, begin
 from tests.mirror.test_sharing import Xfs, run
@@ -85,7 +90,7 @@ def test_a_folder_in_the_place_of_a_new_snapshot_is_not_used(top: Path, monkeypa
         mkdir(path, *mode, **where)
         if Path(path).name == place.name:
             os.chown(place, USER, USER)
-            plant(place / "1", top / "etc/main/shadow")
+            plant(place / "farmd-files", top / "etc/main/shadow")
 
     monkeypatch.setattr(os, "mkdir", swapped)
     asyncio.run(make(kept))
@@ -93,26 +98,17 @@ def test_a_folder_in_the_place_of_a_new_snapshot_is_not_used(top: Path, monkeypa
     assert "other users can enter" in kept.lost
 
 
-@pytest.mark.parametrize("restores", [False, True])
-def test_cp_follows_no_link_in_the_place_of_a_snapshot(
-    top: Path, monkeypatch: pytest.MonkeyPatch, restores: bool
-) -> None:
-    share, kept = snapshot.share_tree, snapshot_of(top)
-
-    def swapped(source: Path, place: Path, *, or_copy: bool = False) -> None:
-        if or_copy == restores:
-            plant(top / "15/.main.farmd-snapshot", top / "etc/main")
-        share(source, place, or_copy=or_copy)
+def test_a_restore_follows_no_link_in_the_place_of_a_snapshot(top: Path) -> None:
+    kept = snapshot_of(top)
 
     async def work() -> None:
         await make(kept)
-        if restores:
+        plant(top / "15/.main.farmd-snapshot", top / "etc/main")
+        with pytest.raises(FarmError, match="symbolic link"):
             await kept.restore()
 
-    monkeypatch.setattr(snapshot, "share_tree", swapped)
     asyncio.run(work())
-    assert ((top / "etc/main").stat().st_uid, os.listdir(top / "etc/main")) == (0, ["shadow"])
-    assert os.listdir(top / "15/main") == ["table"]
+    assert os.listdir(top / "etc/main") == ["shadow"]
 
 
 def test_a_snapshot_whose_folder_is_the_users_is_not_restored(top: Path) -> None:
@@ -131,23 +127,18 @@ def test_a_restore_follows_no_link_that_comes_while_it_replicas(top: Path) -> No
     """A process that is older than the guard mount can still change the replica."""
     (top / "15/main/base").mkdir()
     (top / "15/main/base/planted").write_text("the user's")
-    kept, execute = snapshot_of(top), subprocess.run
-
-    def swapped(command: list[str], **options: Any) -> Any:
+    asyncio.run(make(snapshot_of(top)))
+    with SnapshotFiles(top / "m", config_of(top)).logs() as (log,), scoped(os.open(top / "15/main/base", 0)) as base:
+        UndoLog(UndoFile(log.file)).keep_removed(base, [b"planted"])
+        os.unlink("planted", dir_fd=base)
+        rollback = Rollback(log.replica, UndoFile(log.file), log.attic)
         plant(top / "15/main/base", top / "etc/main")
-        return execute(["cp", "-a", f"{command[-2]}/base/planted", f"{command[-1]}base/planted"], **options)
-
-    async def work() -> None:
-        await make(kept)
-        with patch.object(subprocess, "run", swapped), pytest.raises(FarmError, match="symbolic links"):
-            await kept.restore()
-
-    asyncio.run(work())
+        rollback.run()
+        assert os.listdir(base) == ["planted"]
     assert os.listdir(top / "etc/main") == ["shadow"]
 
 
-@pytest.mark.parametrize("what", ["snapshot", "image"])
-def test_the_owner_renames_nothing_while_cp_fills_his_folders(top: Path, what: str) -> None:
+def test_the_owner_renames_nothing_while_cp_fills_his_folders(top: Path) -> None:
     """cp sets owners by name. So it gave him a file of root's that he had moved to such a name."""
     main, execute, tries = top / "15/main", subprocess.run, []
     (main / "base").mkdir()
@@ -159,17 +150,9 @@ def test_the_owner_renames_nothing_while_cp_fills_his_folders(top: Path, what: s
             tries.append(execute(["mkdir", "new"], cwd=folder, user=USER, capture_output=True).returncode)
         return execute(command, **options)
 
-    async def restore(kept: snapshot.ReplicaSnapshot) -> None:
-        await make(kept)
-        with patch.object(subprocess, "run", meddled):
-            await kept.restore()
-
-    if what == "snapshot":
-        asyncio.run(restore(snapshot_of(top)))
-    else:
-        pack(main, SIZE, top / "m")
-        with patch.object(subprocess, "run", meddled):
-            unpack(main, top / "m")
+    pack(main, SIZE, top / "m")
+    with patch.object(subprocess, "run", meddled):
+        unpack(main, top / "m")
     assert set(tries) == {1}
     assert [(one.stat().st_uid, one.stat().st_mode) for one in (main, main / "base")] == before
 

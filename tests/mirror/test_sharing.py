@@ -3,10 +3,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import mmap
 import os
-import shutil
 import signal
 import struct
 import subprocess
@@ -23,14 +21,9 @@ from farmd.config.mirror.reader import Directory, MirrorConfig, save
 from farmd.host import datafolders
 from farmd.mirror.datapath import directory_identity
 from farmd.mirror.datapath.directories import refuse_subvolumes
-from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.node.local.clone import DirectoryClone
-from farmd.mirror.node.local.snapshot import ReplicaSnapshot, share_tree
-from farmd.mirror.protocol.record import MirrorRecord
-from farmd.model.nodes import NodeId
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, fail_over
 from tests.mirror.support.power import Disk
-from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 from tests.mirror.test_disks import write
 
@@ -92,6 +85,7 @@ def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]
     for name in files:
         write(one.data / name, os.urandom(1 << 20))
     (one.data / "new").write_text("behind it")
+    (one.data / "table7").unlink()
     if gives_up:
         one.ctl("demote")
     two.ctl("start")
@@ -99,7 +93,7 @@ def cut_a_resync(nodes: TwoNodes, *, gives_up: bool = False) -> dict[str, bytes]
         two.ctl("resync", "--give-up")
         one.ctl("promote", "--accept", "stale")
     two.wait("overwritten", lambda status: status["role"] == "target" and "is kept" in status["why"])
-    until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in files))
+    until("half of it is new", lambda: any((two.data / name).read_bytes() != files[name] for name in [*files][:7]))
     one.kill()
     two.wait("half-synced", lambda status: not status["peer"]["connected"] and status["half_synced"])
     return files
@@ -118,7 +112,9 @@ def snapshot_events(node: MirrorNode) -> list[str]:
     return [event["text"] for event in node.api().mirror("m").data["events"] if event["type"] == "mirror.snapshot-lost"]
 
 
-@pytest.mark.parametrize(("disk", "gives_up"), [(Xfs, False), (Xfs, True), (Btrfs, False), (Subvolume, False)])
+@pytest.mark.parametrize(
+    ("disk", "gives_up"), [(Disk, False), (Xfs, False), (Xfs, True), (Btrfs, False), (Subvolume, False)]
+)
 @pytest.mark.rotates(1)
 def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[Disk], gives_up: bool) -> None:
     with TwoNodes("elw", disks=DISKS, disk=disk, rate_bytes_s=1_000_000, slowdown=0) as nodes:
@@ -129,7 +125,7 @@ def test_the_last_consistent_state_is_there_until_a_resync_has_ended(disk: type[
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == files
 
 
-@pytest.mark.parametrize("harm", ["rm -r $0/*", "rm -r $0", "printf x | dd of=$0/table3 conv=notrunc"])
+@pytest.mark.parametrize("harm", ["rm -r $0/*", "rm -r $0", "printf x | dd of=$0/undo-log conv=notrunc"])
 @rotates
 def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> None:
     with TwoNodes("eds", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
@@ -147,34 +143,13 @@ def test_a_damaged_snapshot_is_neither_promised_nor_taken_back(harm: str) -> Non
         assert {path.name: path.read_bytes() for path in two.data.iterdir()} == mixture
 
 
-def test_a_replica_is_taken_back_on_a_full_disk_and_through_no_symbolic_link(
-    btrfs: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("farmd.mirror.datapath.mount_places.ALL_MOUNTS", btrfs.parent / "run")
-    directory, folder, outside = Directory(str(btrfs / "data")), btrfs.parent / "m", btrfs.parent / "outside"
-    data = btrfs / "data"
-    for each in (folder / "receiver", backing(folder, directory).parent, data / "folder", outside):
-        each.mkdir(parents=True, exist_ok=True)
-    backing(folder, directory).symlink_to(data)
-    config = MirrorConfig("m", "ab" * 16, 1, (directory,), "192.0.2.1:7800", "192.0.2.2:7800")
-    for name in ("table", "folder/file"):
-        write(data / name, os.urandom(8 << 20))
-    write(outside / "file", b"not the mirror's")
-    run("cp", "-a", data, btrfs / "expected")
-
-    async def there_and_back() -> None:
-        snapshot = ReplicaSnapshot(folder, config)
-        await snapshot.make(MirrorRecord(bytes(16), NodeId(1), consistent=True))
-        await snapshot.make(None)
-        write(data / "table", b"new")
-        shutil.rmtree(data / "folder")
-        (data / "folder").symlink_to(outside)
-        fill(btrfs)
-        assert await snapshot.restore() is not None
-
-    asyncio.run(there_and_back())
-    assert differences(btrfs / "expected", data) == []
-    assert (outside / "file").read_bytes() == b"not the mirror's"
+@rotates
+def test_a_replica_is_taken_back_on_a_full_disk() -> None:
+    with TwoNodes("efd", disks=DISKS, rate_bytes_s=1_000_000, slowdown=0) as nodes:
+        files = cut_a_resync(nodes)
+        fill(nodes.two.home)
+        nodes.two.ctl("promote", "--accept", "stale")
+        assert {path.name: path.read_bytes() for path in nodes.two.data.iterdir()} == files
 
 
 @pytest.mark.parametrize("disk", [Xfs, Btrfs])
@@ -189,23 +164,22 @@ def test_a_snapshot_that_takes_the_room_of_a_resync_is_given_up(disk: type[Disk]
         for number in range(6):
             write(one.data / f"table{number}", os.urandom(44 << 20))
         two.ctl("start")
-        until("it is given up", lambda: any("to make room" in text for text in snapshot_events(two)))
+        until("it is given up", lambda: any("was given up" in text for text in snapshot_events(two)))
         equal(nodes)
 
 
 @rotates
 def test_people_are_told_why_no_snapshot_could_be_made() -> None:
-    """On Btrfs a file with checksums shares no blocks with a file without them."""
     with TwoNodes("ens", disks=DISKS, disk=Btrfs, rate_bytes_s=1_000_000, slowdown=0) as nodes:
         one, two = begin(nodes)
         write(one.data / "table", os.urandom(8 << 20))
         two.ctl("stop")
         one.wait("alone", lambda status: status["gate"] == "alone")
         write(one.data / "table", os.urandom(8 << 20))
-        run("mount", "-o", "remount,nodatasum", two.home)
+        (two.home / ".data.farmd-snapshot/somebody else's").mkdir(parents=True)
         two.ctl("start")
-        two.wait("told why", lambda status: "cp: failed to clone" in status["why"])
-        assert ["Invalid argument" in text for text in snapshot_events(two)] == [True]
+        two.wait("told why", lambda status: "Move it away" in status["snapshot_trouble"])
+        assert ["Move it away" in text for text in snapshot_events(two)] == [True]
 
 
 @pytest.mark.parametrize("obeys", [True, False])
@@ -312,8 +286,8 @@ def test_a_mirror_does_not_begin_with_a_subvolume_below_its_directory(btrfs: Pat
 
 
 @pytest.mark.parametrize("beside", ["+C", "-C"])
-def test_snapshot_and_clone_of_a_subvolume_share_the_blocks_of_both_kinds_of_files(btrfs: Path, beside: str) -> None:
-    data, snapshot = btrfs / "data", btrfs / "snapshot"
+def test_the_clone_of_a_subvolume_shares_the_blocks_of_both_kinds_of_files(btrfs: Path, beside: str) -> None:
+    data = btrfs / "data"
     run("chattr", beside, btrfs)
     (data / "folder").mkdir(mode=0o750)
     write(data / "folder/in place", os.urandom(1 << 20))
@@ -321,13 +295,10 @@ def test_snapshot_and_clone_of_a_subvolume_share_the_blocks_of_both_kinds_of_fil
     write(data / "copied on write", os.urandom(1 << 20))
     os.link(data / "folder/in place", data / "link")
     os.link(data / "copied on write", data / "folder/link")
-    snapshot.mkdir()
 
-    share_tree(data, snapshot)
     clone = DirectoryClone(data, btrfs / "clone")
     clone.copy_changes()
 
-    assert differences(data, snapshot) == []
     assert (clone.shares, clone.needs_bytes) == (True, 0)
     for name in ("folder/in place", "copied on write"):
         assert (clone.place / name).read_bytes() == (data / name).read_bytes()

@@ -369,6 +369,7 @@ def receive(
     receiver_folder: int = -1,
     excluded: Sequence[str] = (),
     tls: Tls | None = None,
+    keeper: int = 0,
 ) -> tuple[int, str]:
     """Apply the primary's changes from `fd` below `backing`, until the stream ends or `stop_fd` becomes readable.
 
@@ -377,6 +378,7 @@ def receive(
     A change to a file that `excluded` names ends the stream. If this node's disk fails a write, the flag `untrusted` is
     set in `receiver_folder` before the primary is notified. The file `before` there holds this node's record from
     before the last resync. A change makes that record untrue, so the receiver empties the file before its first change.
+    `keeper` is `Keeper.address` of the undo log, or 0.
 
     The call changes umask and file-system user of its thread, so give it a thread of its own.
     """
@@ -392,6 +394,7 @@ def receive(
             "epoch": epoch,
             "excluded": pattern_lines(tuple(excluded)) if excluded else ffi.NULL,
             "receiver_folder": receiver_folder,
+            "keeper": ffi.cast("struct keeper *", keeper),
         }
         lib.receiver_run(ffi.new("struct receiver_config *", config), result)
     return result.code, ffi.string(result.text).decode(errors="replace")

@@ -26,7 +26,8 @@ from farmd.mirror.datapath.guard_mounts import backing, open_replicas, refuse_if
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.packing import unpack
-from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, retired_snapshot
+from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, read_record, retired_snapshot
+from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 
 KEEPS_IMAGE = "keeps-image: "
 """If the files are still in the image, this code and the cause are the last line that this process prints."""
@@ -44,6 +45,7 @@ def remove(folder: Path) -> bool:
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
+        _try_to_roll_back(config, folder)
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
             has_files = _try_to_unpack(config, folder)
         unguard(config, folder)
@@ -52,6 +54,19 @@ def remove(folder: Path) -> bool:
                 beside(each, SNAPSHOT).rename(retired_snapshot(each, folder))
         delete(folder)
     return has_files
+
+
+def _try_to_roll_back(config: MirrorConfig, folder: Path) -> None:
+    """Leave consistent files: an undo log is of no use without its mirror. A damaged replica must be removable, too."""
+    snapshot = SnapshotFiles(folder, config)
+    try:
+        if snapshot.has_logs and (record := read_record(folder / "record")) is not None:
+            if not record.consistent:
+                open_replicas(config, folder)
+                snapshot.restore()
+            snapshot.remove()
+    except (FarmError, OSError) as error:
+        sys.stderr.write(f"the unfinished resync was not rolled back: {reason_and_file(error)}\n")
 
 
 def _try_to_unpack(config: MirrorConfig, folder: Path) -> bool:

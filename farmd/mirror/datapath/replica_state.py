@@ -21,6 +21,8 @@ The receiving process empties the file before its first change to the replica.
 """
 SNAPSHOT = "snapshot"
 """The file with the record of the replica's snapshot. The snapshot itself is in `beside(directory, SNAPSHOT)`."""
+SNAPSHOT_SUM = "snapshot.sum"
+"""Only a snapshot of release f4aa1ade has this file: see `farmd.compat.snapshot`."""
 UNTRUSTED = "receiver/untrusted"
 """This flag says that the replica's disk has failed a read or a write.
 
@@ -101,7 +103,9 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
         said.append("Warning: the disk of this replica has failed a read or a write, so files may be damaged")
     if FlagFile(folder / VERIFY_FINDING).is_set:
         said.append("Warning: the last verify found differences between the replicas, or could not compare all files")
-    if has_snapshot:
+    if has_snapshot and not (folder / SNAPSHOT_SUM).exists():
+        said.append("The removal rolls the unfinished resync back first, unless its undo log cannot be used")
+    elif has_snapshot:
         places = ", ".join(str(retired_snapshot(each, folder)) for each in config.directories)
         said.append(f"A snapshot of the replica's last consistent state stays in {places}, until you delete it")
     return "".join(f". {each}" for each in said)

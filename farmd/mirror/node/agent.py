@@ -23,6 +23,7 @@ import logging
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +59,7 @@ from farmd.mirror.node.replication.throttle import Throttle
 from farmd.mirror.protocol import commands as do
 from farmd.mirror.protocol import events as on
 from farmd.mirror.protocol.core import MirrorCore
+from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
 from farmd.model.events import MirrorEventType
@@ -66,6 +68,7 @@ _S = 1_000_000_000
 _WATCH_S = 1.0
 """Seconds between two checks of `_watch_directories`."""
 _WHY_UNTRUSTED = "it failed a read, or a write that it had accepted"
+_WARNINGS = (MirrorEventType.CUT_OFF, MirrorEventType.SNAPSHOT_AT_RISK, MirrorEventType.SNAPSHOT_LOST)
 _log = logging.getLogger(__name__)
 
 
@@ -100,6 +103,9 @@ class Agent:
         self._connection_tasks = Tasks(self._task_failed)
         """Tasks that are cancelled when the peer is lost."""
         self._halted = self._is_log_usable = False
+        self._is_not_receiving = asyncio.Event()
+        """Set while no child can change the replica for the peer."""
+        self._is_not_receiving.set()
         self._mount_error: FarmError | None = None
         self.is_mounting = False
         """The core has made this node primary, and the mount has not succeeded yet. Stays True if the mount fails."""
@@ -114,6 +120,10 @@ class Agent:
         self.snapshot = ReplicaSnapshot(folder, config)
         lost = MirrorEventType.SNAPSHOT_LOST
         self.snapshot.on_lost = lambda why: self.publish_event(do.PublishEvent(lost, f"this replica: {why}", {}))
+        at_risk = MirrorEventType.SNAPSHOT_AT_RISK
+        self.snapshot.on_at_risk = lambda why: self.publish_event(do.PublishEvent(at_risk, why, {}))
+        self._consistent_at_s = 0
+        """When the record of a consistent replica was last written."""
         self.own_files = OwnFiles(config, folder, files.record.record)
         self.own_files.on_set_aside = self._emit_set_aside
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
@@ -140,7 +150,7 @@ class Agent:
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
         self.failover.former_arbiters.note_current(self.config.arbiter, self.core.record.generation)
-        self.snapshot.remove_leftovers()
+        self.snapshot.remove_leftovers(is_consistent=self.core.record.consistent)
         self._spare.prepare()
         self._tasks.start(self.throttle.run())
         self._tasks.start(self.primary.watch(self.publish_event))
@@ -205,6 +215,10 @@ class Agent:
     async def _carry_out_all(self, commands: Sequence[do.MirrorCommand]) -> None:
         self.is_mounting |= do.StartServing() in commands
         for command in commands:
+            if isinstance(command, do.StartReceiving) and command.before is not None:
+                # Before the record says "half-synced". A crash between the two would leave no way back.
+                self.snapshot.note_unchanged(command.before)
+        for command in commands:
             _log.debug("%s", command)
             if getattr(command, "session", self.peer.session) == self.peer.session:  # else it is for an old connection
                 with self.promotion_times.part(type(command)):
@@ -234,9 +248,11 @@ class Agent:
             case do.StopServing():
                 await self.primary.unmount()
             case do.StartReceiving():
+                self._is_not_receiving.clear()
                 await self._start_receiving(command)
             case do.StopReceiving():
                 await self.secondary.stop()
+                self._is_not_receiving.set()
                 self._urgent = self._event_if_unchanged()
             case do.StartResync():
                 self._connection_tasks.start(self._resync_peer(command))
@@ -282,8 +298,10 @@ class Agent:
 
     def _persist(self, command: do.Persist) -> None:
         replaced = self.files.record.record
+        if replaced is not None and replaced.consistent:
+            self._consistent_at_s = self.files.record.written_ns // _S
         self.files.record.write(command.record)
-        self.snapshot.record_written(command.record, replaced)
+        self.snapshot.record_written(command.record, replaced, self._consistent_at_s)
         if command.record.consistent or command.record.is_blank:
             self.arbiter.note_own_generation(command.record.generation)
 
@@ -316,9 +334,16 @@ class Agent:
 
     async def _start_receiving(self, command: do.StartReceiving) -> None:
         """If this takes long, refuse the resync: the primary waits twice `peer_timeout_s`, and then tries again."""
-        has_snapshot = await self.snapshot.make(command.before)
+        has_snapshot = await self.snapshot.make(command.before, self._stale_since_s(command.before))
         self.secondary.why_not_receiving = await self.own_files.set_aside(self.config.peer_timeout_s)
         self.secondary.receiving = has_snapshot and not self.secondary.why_not_receiving
+
+    def _stale_since_s(self, record: MirrorRecord | None) -> int:
+        """When the peer went on without the replica of this record; else when that was last known to be consistent."""
+        for entry, following in pairwise(self.peer.hello.history if self.peer.hello else ()):
+            if record is not None and entry.generation == record.generation:
+                return following.at_s
+        return self._consistent_at_s
 
     def _emit_set_aside(self, path: str, place: Path) -> None:
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
@@ -378,9 +403,15 @@ class Agent:
 
     async def restore_snapshot(self) -> None:
         """Restore a half-synced copy from its snapshot. Raises FarmError."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.config.peer_timeout_s):
+                await self._is_not_receiving.wait()
         await self._mark_everything()  # Do this first: no log names what an interrupted restore has changed.
-        if (record := await self.snapshot.restore()) is not None:
-            self.post(on.ReplicaIsIntact(record, from_snapshot=True))
+        # Otherwise a resync has begun or ended meanwhile, and the core decides about the replica as it is.
+        if self._is_not_receiving.is_set() and not self.core.record.consistent:
+            record = await self.snapshot.restore()
+            if record is not None:
+                self.post(on.ReplicaIsIntact(record, from_snapshot=True))
 
     async def _resync_peer(self, command: do.StartResync) -> None:
         try:
@@ -461,7 +492,7 @@ class Agent:
             self.failure, self.stepped_down = None, ""
         elif command.kind is MirrorEventType.RESIGNED:
             self.forget(RESYNC_FAILED)
-        log = _log.warning if command.kind is MirrorEventType.CUT_OFF else _log.info
+        log = _log.warning if command.kind in _WARNINGS else _log.info
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:

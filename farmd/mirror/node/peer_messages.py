@@ -41,6 +41,8 @@ class ExpectResync(AnnouncedConnection, name="log_resync"):
 
     token: int
     shape: Message
+    expected_bytes: Annotated[int, SPARSE] = 0
+    """How many bytes of contents the source's log names."""
 
 
 class ExpectPass(AnnouncedConnection, name="checksum_pass"):

@@ -92,6 +92,8 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "uptodate": status.record.consistent,
         "half_synced": status.record.half_synced,
         "has_snapshot": may_restore_snapshot(agent),
+        "snapshot": agent.snapshot.shown if status.record.is_mixed else None,
+        "snapshot_trouble": agent.snapshot.lost or agent.snapshot.at_risk,
         "split": status.split_brain,
         "newer": status.newer,
         "full": status.full,
@@ -348,11 +350,12 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     """Say whether a half-synced replica has a snapshot of its last consistent state."""
     if not agent.core.record.is_mixed:
         return ""
-    if (kept := agent.snapshot.record) is not None:
+    if (kept := agent.snapshot.shown) is not None:
+        state = f"of {kept['at']}" if kept["at"] else kept["generation"]
+        risk = f". But {agent.snapshot.at_risk}" if agent.snapshot.at_risk and phase is MirrorPhase.TARGET else ""
         step = "if the primary is lost, `promote --accept stale` here restores that state"
         return (
-            f"; this replica's last consistent state ({kept.generation}) is kept: {step}. "
-            "Accepting the mixture deletes it"
+            f"; this replica's last consistent state ({state}) is kept: {step}. Accepting the mixture deletes it{risk}"
         )
     if agent.snapshot.record_if_unchanged is not None:
         return "; nothing has changed here yet, so this replica is still consistent"

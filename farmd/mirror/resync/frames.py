@@ -60,6 +60,9 @@ class Op(IntEnum):
     """This path is a directory. `names`, if given: all names in it. The target removes other names, unless excluded.
 
     A target that lacks the directory makes it. With `expected`, the target reports it as missing instead.
+
+    With `soon`, the frame is only a hint for the target's undo log: a list of directories, each with the names in it
+    that may change, or with null for any. It has no kind of its own, which release f4aa1ade would refuse.
     """
     SPECIAL = 4
     """A symlink, FIFO, socket or device."""

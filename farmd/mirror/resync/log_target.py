@@ -4,6 +4,8 @@
 A hostile primary cannot reach anything else: no path is opened through a symlink or onto another mount, and contents
 are written to regular files only. During the resync the replica is a mixture of old and new files. Only the core
 decides when it is consistent again.
+
+Nothing changes before the undo log has its old state durably. Names change at once, all else may be `deferred`.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from functools import partial
 from os.path import basename
 
 from farmd.base.errors import PeerError
@@ -20,6 +23,7 @@ from farmd.base.files.durable import write_all
 from farmd.findings.catalogue.resync import CHANGE_NOT_APPLIED
 from farmd.mirror.activitylog.extents import BLOCK_BYTES
 from farmd.mirror.activitylog.inode_paths import join
+from farmd.mirror.resync.deferred import DeferredChangeFailed, DeferredChanges
 from farmd.mirror.resync.frames import MAX_DATA, FrameSocket, Meta, Op, path_from
 from farmd.trees import attributes, beneath
 from farmd.trees.native import (
@@ -31,6 +35,8 @@ from farmd.trees.native import (
     punch,
     write_keeping_holes,
 )
+from farmd.trees.undo.keeper import Keeper
+from farmd.trees.undo.log import UndoLog
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _MOST_MISSING = 100
@@ -45,7 +51,12 @@ class LogResyncTarget:
     """Applies one resync. `run` blocks; `FrameSocket.abort` from another thread ends it."""
 
     def __init__(
-        self, root: int, link: FrameSocket, on_first_change: Callable[[], None], excluded: tuple[str, ...] = ()
+        self,
+        root: int,
+        link: FrameSocket,
+        on_first_change: Callable[[], None],
+        excluded: tuple[str, ...] = (),
+        keeper: Keeper | None = None,
     ) -> None:
         """The primary must not name a path that the patterns in `excluded` match.
 
@@ -56,6 +67,8 @@ class LogResyncTarget:
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded
+        self._keeper = keeper or Keeper()
+        self._deferred = DeferredChanges(self._keeper)
         self._cached_parent: tuple[bytes, int] | None = None
         self._file: tuple[int, Meta] | None = None
         self._missing: list[str] = []
@@ -91,6 +104,7 @@ class LogResyncTarget:
             self._link.flush()
             raise CHANGE_NOT_APPLIED.error(cause=text) from error
         finally:
+            self._deferred.drop()
             self._forget_parent()
             if self._file is not None:
                 os.close(self._file[0])
@@ -99,6 +113,7 @@ class LogResyncTarget:
         while True:
             op, meta, data = self._link.receive()
             if op is Op.ANSWER:  # the resync is over
+                self._deferred.flush()
                 return
             if op not in self._acts:
                 raise ValueError(f"the primary may not send frame {op}")
@@ -106,7 +121,8 @@ class LogResyncTarget:
                 if op not in _NEED_THEIR_PARENT or self._expect_parent_of(self._path(meta["p"], root=op is Op.FOLDER)):
                     self._acts[op](meta, data)
             except OSError as error:
-                if "p" in meta:  # Name the file: it may be one that this file system cannot hold.
+                # Name the file: it may be one that this file system cannot hold.
+                if "p" in meta and not isinstance(error, DeferredChangeFailed):
                     error.filename = os.fsdecode(bytes.fromhex(meta["p"]))[-_MOST_PATH_CHARS:]
                 raise
 
@@ -123,7 +139,16 @@ class LogResyncTarget:
     def _remove_path(self, meta: Meta, _: bytes) -> None:
         self._clear(self._path(meta["p"]))
 
+    def _keep_ahead(self, folder: bytes, names: list[str] | None) -> None:
+        with beneath.opened(self._root, folder, _DIRECTORY, also=(errno.EXDEV, errno.ENAMETOOLONG)) as fd:
+            if fd is not None and names is None:
+                self._keeper.keep(UndoLog.keep_folder, fd)
+            elif fd is not None and names:
+                self._keeper.keep(UndoLog.keep_only_names, fd, [basename(path_from(name)) for name in names])
+
     def _make_folder(self, meta: Meta, _: bytes) -> None:
+        for folder, names in meta.get("soon", ()):
+            self._keep_ahead(path_from(folder, root=True), names)
         path = self._path(meta["p"], root=True)
         st = self._stat(path)
         if st is None or not stat.S_ISDIR(st.st_mode):
@@ -132,16 +157,16 @@ class LogResyncTarget:
                 return
             self._make_way(path)
             make_directory(self._parent(path), basename(path))
+            self._note_made(path)
         if "names" in meta:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
 
     def _keep_only(self, path: bytes, names: set[bytes]) -> None:
         with handles.scoped(beneath.open_below(self._root, path, _DIRECTORY)) as fd:
-            for name in map(os.fsencode, os.listdir(fd)):
-                if name not in names and not excludes(self._excluded, join(path, name)):
-                    self._begin_change()
-                    self._forget_parent()
-                    beneath.remove_at(fd, name)
+            others = set(map(os.fsencode, os.listdir(fd))) - names
+            if extra := [name for name in others if not excludes(self._excluded, join(path, name))]:
+                self._forget_parent()
+                self._remove(fd, extra)
 
     def _make_special(self, meta: Meta, _: bytes) -> None:
         path, mode = self._path(meta["p"]), int(meta["mode"])
@@ -156,6 +181,7 @@ class LogResyncTarget:
                 os.symlink(bytes.fromhex(meta["to"]), name, dir_fd=self._parent(path))
             else:
                 os.mknod(name, mode, meta["rdev"], dir_fd=self._parent(path))
+            self._note_made(path)
         self._set_attributes(meta, b"")
 
     def _unlink_if_other_file(self, meta: Meta, _: bytes) -> None:
@@ -189,10 +215,11 @@ class LogResyncTarget:
 
     def _write_inline(self, meta: Meta, data: bytes) -> None:
         with handles.scoped(self._open_or_make(self._path(meta["p"]), meta["n"])) as fd:
-            if os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
+            if self._deferred.has(fd) or os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
                 self._begin_change()
-                write_all(fd, data, 0)
-                os.ftruncate(fd, len(data))
+                is_kept = self._keeper.keep(UndoLog.keep_overwritten, fd, 0, len(data))
+                self._deferred.make(fd, partial(write_all, data=data, offset=0), is_kept=is_kept, size=len(data))
+                self._resize(fd, len(data))
             self._give_attributes(fd, meta)
 
     def _send_digests(self, meta: Meta, _: bytes) -> None:
@@ -204,6 +231,8 @@ class LogResyncTarget:
             self._answer({"missing": True})
             return
         with handles.scoped(fd):
+            if self._deferred.has(fd):
+                self._deferred.flush()
             digests = [digest_blocks(fd, offset, count, BLOCK_BYTES) for offset, count in wanted]
             counts = [len(each) // DIGEST_BYTES for each in digests]
             self._answer({"size": os.fstat(fd).st_size, "counts": counts}, b"".join(digests))
@@ -214,17 +243,27 @@ class LogResyncTarget:
             self._note_missing(meta["p"])
             return
         self._file = (fd, meta)
-        if os.fstat(fd).st_size != meta["size"]:
+        self._resize(fd, int(meta["size"]))
+
+    def _resize(self, fd: int, size: int) -> None:
+        if size < 0:
+            raise ValueError("a file's size is out of range")
+        if os.fstat(fd).st_size != size or self._deferred.has(fd):
             self._begin_change()
-            os.ftruncate(fd, meta["size"])
+            is_kept = self._keeper.keep(UndoLog.keep_discarded, fd, size)
+            self._deferred.make(fd, partial(attributes.give_size, size=size), is_kept=is_kept)
 
     def _write_data(self, meta: Meta, data: bytes) -> None:
         if self._file is None:
             return
         fd, offset = self._file[0], int(meta["o"])
+        if offset < 0:
+            raise ValueError("an offset is out of range")
         if self._has_changed or os.pread(fd, len(data), offset) != data:
             self._begin_change()
-            write_keeping_holes(fd, data, offset)
+            is_kept = self._keeper.keep(UndoLog.keep_overwritten, fd, offset, len(data), data)
+            write = partial(write_keeping_holes, data=data, offset=offset)
+            self._deferred.make(fd, write, is_kept=is_kept, size=len(data))
 
     def _make_hole(self, meta: Meta, _: bytes) -> None:
         if self._file is None:
@@ -232,11 +271,10 @@ class LogResyncTarget:
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
         if offset < 0 or not 0 < length < (1 << 63) - offset:
             raise ValueError("a hole's offset or length is out of range")
-        # ENXIO: the file has no data from `offset` on. Punch no hole then: that would free preallocated space.
-        with beneath.SuppressGone(errno.ENXIO):
-            if os.lseek(fd, offset, os.SEEK_DATA) < offset + length:
-                self._begin_change()
-                punch(fd, offset, length)
+        if self._deferred.has(fd) or _has_data(fd, offset, length):
+            self._begin_change()
+            is_kept = self._keeper.keep(UndoLog.keep_discarded, fd, offset, length)
+            self._deferred.make(fd, partial(_punch_data, offset=offset, length=length), is_kept=is_kept)
 
     def _end_file(self, _: Meta, __: bytes) -> None:
         if self._file is not None:
@@ -250,14 +288,18 @@ class LogResyncTarget:
                 self._note_missing(meta["p"])
             else:
                 self._give_attributes(fd, meta)
+                if stat.S_ISREG(os.fstat(fd).st_mode):  # It has just replaced a directory, and `fd` is not writable.
+                    self._deferred.flush()
 
     def _give_attributes(self, fd: int, meta: Meta) -> None:
         if self._has_changed or attributes.read(fd, os.fstat(fd)) != meta["a"]:
             self._begin_change()
-            attributes.apply(fd, meta["a"])
+            is_kept = self._keeper.keep(UndoLog.keep_attributes, fd)
+            self._deferred.make(fd, partial(attributes.apply, wanted=meta["a"]), is_kept=is_kept)
 
     def _confirm(self, meta: Meta, _: bytes) -> None:
         self._end_file({}, b"")
+        self._deferred.flush()
         if meta.get("durable"):
             beneath.sync_each(self._file_systems)
         missing, self._missing = self._missing, []
@@ -310,14 +352,22 @@ class LogResyncTarget:
         """Remove whatever is at `path`, so that the caller can make a file or directory there."""
         self._begin_change()
         self._clear(path)
+        self._keeper.keep_now(UndoLog.keep_names, self._parent(path), [basename(path)])
+
+    def _note_made(self, path: bytes) -> None:
+        self._keeper.keep(UndoLog.note_made, self._parent(path), basename(path))
+
+    def _remove(self, folder: int, names: list[bytes]) -> None:
+        self._begin_change()
+        self._keeper.keep_now(UndoLog.keep_removed, folder, names)
+        for name in names:
+            beneath.remove_at(folder, name)
 
     def _clear(self, path: bytes) -> None:
         """Remove whatever is at `path`."""
         st = self._stat(path)
         if st is not None:
-            self._begin_change()
-            parent = self._parent(path)
-            beneath.remove_at(parent, basename(path))
+            self._remove(self._parent(path), [basename(path)])
             if stat.S_ISDIR(st.st_mode):
                 self._forget_parent()
 
@@ -350,4 +400,17 @@ class LogResyncTarget:
             return self._open_existing(path)
         self._make_way(path)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        return os.open(basename(path), flags, 0o600, dir_fd=self._parent(path))
+        with handles.scoped(os.open(basename(path), flags, 0o600, dir_fd=self._parent(path))) as fd:
+            self._keeper.keep(UndoLog.note_made, fd)
+            return os.dup(fd)
+
+
+def _has_data(fd: int, offset: int, length: int) -> bool:
+    with beneath.SuppressGone(errno.ENXIO):  # The file has no data from `offset` on.
+        return os.lseek(fd, offset, os.SEEK_DATA) < offset + length
+    return False
+
+
+def _punch_data(fd: int, offset: int, length: int) -> None:
+    if _has_data(fd, offset, length):  # Otherwise a hole would only free preallocated space.
+        punch(fd, offset, length)

@@ -19,6 +19,8 @@ import os
 import stat
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import itemgetter
 
 from farmd.base.files import handles
 from farmd.findings.catalogue.resync import INODE_NOT_FOUND, PEER_LACKS_FILE, PEER_LACKS_FILES
@@ -38,6 +40,8 @@ SMALL_BYTES = 1 << 20
 
 cext/mirror/dirty.c has the same limit.
 """
+_HINTS = 200
+"""This many directories with this many names each fit into a frame."""
 
 
 @dataclass(slots=True)
@@ -155,11 +159,21 @@ class RoundSender:
 
     def _send_names(self, work: RoundWork) -> None:
         self._changed, folders = self._paths.paths_and_folders(self._extents())
+        self._announce(self._changed | work.paths, folders | work.folders)
         for path in sorted(self._changed | work.paths):
             self._send_path(path)
         for path in sorted(folders | work.folders):
             self._send_suspect_folder(path)
         self._files.finish()  # Learn which files the target lacks, before their changed blocks are sent.
+
+    def _announce(self, paths: set[bytes], folders: set[bytes]) -> None:
+        """Say which names may change, so that the target's undo log keeps them all with one sync."""
+        soon: list[tuple[str, list[str] | None]] = [(folder.hex(), None) for folder in sorted(folders)]
+        for folder, some in groupby(sorted(map(os.path.split, paths - {b""})), itemgetter(0)):
+            names = [name.hex() for _, name in some]
+            soon += [(folder.hex(), names[at : at + _HINTS]) for at in range(0, len(names), _HINTS)]
+        for at in range(0, len(soon), _HINTS):
+            self._link.send(Op.FOLDER, {"p": "", "expected": True, "soon": soon[at : at + _HINTS]})
 
     def _extents(self) -> Iterable[Extent]:
         return self._batch.fine.keys() | self._batch.suspect.keys()

@@ -6,7 +6,7 @@
     python -m tests.mirror.support.campaign --database sqlite --kills 10 --control
 
 Each turn: clients commit and write down every acknowledgement; at a random moment something of the primary node ends,
-in one of thirteen ways (`tests.mirror.support.killing.KINDS`); the other node is promoted, the database recovers there,
+in one of fourteen ways (`tests.mirror.support.killing.KINDS`); the other node is promoted, the database recovers there,
 checks itself, and its rows are held against the ledgers. Then the first node comes back while new clients write. At
 times it is handed over in the planned way as well. With `--control` fsync does not wait for the peer (`--ack async`)
 and cables are pulled: commits must be lost then.

@@ -27,8 +27,9 @@ from typing import Any
 from farmd.base.errors import FarmError, Refused
 from farmd.mirror.datapath.directories import guard_all
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, equal
-from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.power import VolatileDisk, sync_file_system
 from tests.mirror.support.servers import DATABASES, Database, end_at_once
+from tests.mirror.support.trees import describe
 from tests.mirror.support.volatile import SICK
 from tests.promises import BrokenPromise, never
 
@@ -46,9 +47,10 @@ KINDS = {
     "disk": "the primary's disk dies whole; the database lives on until the secondary has taken over",
     "boot": "as `power`; when the server is back its database starts by itself, before the mirror",
     "umount": "somebody unmounts the directories of both nodes, and spoils the standby's replica; then as `processes`",
+    "resync": "as `blackout`, while the standby catches up; it must serve all that it had before it was away",
 }
 CONTROL_KINDS = ("cable",)
-_BLACKOUTS = ("blackout", "sick copy")
+_BLACKOUTS = ("blackout", "sick copy", "resync")
 _SWAP_EVERY = 8
 _PEER_TIMEOUT_S = 3.0
 _WORK_S = 1.0
@@ -107,6 +109,9 @@ class Killing:
         self._deck: list[str] = []
         self._safe: dict[int, int] = {}
         """Per client that is over: how many rows it had when they were counted."""
+        self._old_state: list[dict[bytes, Any]] = []
+        self._old_ledgers: dict[Path, str] = {}
+        """For the kind `resync`: the standby's files, and what was acknowledged, when it went away."""
         self._early = 0
         """How many databases started before their mirror."""
         self.kind = ""
@@ -216,6 +221,8 @@ class Killing:
         has_power = kind not in ("power", "sick", "disk", "boot", *_BLACKOUTS)
         if kind == "sick copy":
             self._fail_copys_disk()
+        if kind == "resync":
+            self._begin_slow_resync()
         if kind in ("sick", "disk"):
             self._fail_disk(kind)
         elif kind == "umount":
@@ -235,6 +242,23 @@ class Killing:
             self._primary.lose_power()
         if kind in _BLACKOUTS:
             self._other.lose_power()
+
+    def _begin_slow_resync(self) -> None:
+        """The standby misses some commits, and then a resync overwrites a part of its replica."""
+        ballast = ["dd", "if=/dev/urandom", f"of={self._primary.data}/ballast", "bs=1M", "count=24", "status=none"]
+        subprocess.run([*ballast, "conv=notrunc,fsync"], check=True)
+        self._primary.wait_in_sync()
+        self._old_ledgers = {ledger: ledger.read_text() for ledger in self._ledgers.values()}
+        self._other.kill()
+        self._old_state = [describe(each) for each in self._other.replicas]
+        self._primary.ctl("resync", "--limit", "2")
+        subprocess.run([*ballast, "conv=notrunc,fsync"], check=True)
+        self._other.start()
+        self._other.wait("overwritten", lambda status: (status.get("snapshot") or {}).get("bytes", 0) > 3 << 20)
+        time.sleep(self._dice.uniform(0.0, _WORK_S))
+        # The worst that a power cut can leave: the disk has the changes. They may be all in memory otherwise.
+        for each in self._other.directories:
+            sync_file_system(each)
 
     def _fail_disk(self, kind: str) -> None:
         disk = self._primary.disk
@@ -281,7 +305,9 @@ class Killing:
             if self.kind != "data path":
                 self._other.wait("alone", lambda status: not status["peer"]["connected"])
         with self._phase("promote"):
-            if not self._promote(self._other):
+            if self.kind == "resync":
+                self._go_back()
+            elif not self._promote(self._other):
                 assert self.kind in ("receiver", "umount"), f"the promotion is refused after {self.kind}"
                 self.tally.refused += 1
                 self._come_back(self._primary)
@@ -291,6 +317,16 @@ class Killing:
             began = time.monotonic()
             self._database.start(self._other.data)
             self.tally.recover_ms.append(round((time.monotonic() - began) * 1000, 1))
+
+    def _go_back(self) -> None:
+        """Promote the half-synced standby. Only the commits from before its absence are promised."""
+        assert self._other.status()["half_synced"], "the resync had ended, or had not begun"
+        began = time.monotonic()
+        self._other.api().order_mirror("m", "promote", {"accept": "stale"})
+        self.tally.promote_ms.append(round((time.monotonic() - began) * 1000, 1))
+        never([describe(each) for each in self._other.replicas] != self._old_state, "the old state is not back")
+        for ledger, text in self._old_ledgers.items():
+            ledger.write_text(text)
 
     def _promote(self, node: MirrorNode) -> bool:
         """Until the directory takes a byte; False if it is refused."""
@@ -328,6 +364,9 @@ class Killing:
         self._nodes.mend()
         began = time.monotonic()
         self._come_back(self._primary)
+        if self.kind == "resync":
+            self._primary.wait("in a split brain", lambda status: status["split"])
+            self._primary.ctl("resync", "--give-up")
         self._other.wait_in_sync()
         self.tally.resync_ms.append(round((time.monotonic() - began) * 1000, 1))
         self._primary, self._other = self._other, self._primary
@@ -481,7 +520,7 @@ def main() -> int:
             tuple(arguments.kinds),
         )
     except BaseException as error:
-        text = "".join(traceback.format_exception(error)[-3:])
+        text = "".join(traceback.format_exception_only(error))
         print(json.dumps(last | {"failed": text, "broken_promise": isinstance(error, BrokenPromise)}), flush=True)
         return 1
     return 0

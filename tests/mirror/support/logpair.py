@@ -7,21 +7,27 @@ from __future__ import annotations
 
 import os
 import select
+import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from farmd.base.files.handles import scoped
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap
 from farmd.mirror.activitylog.journal import JournalDamaged
 from farmd.mirror.activitylog.log_manager import CHECKPOINT_S
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.log_resync import differences_by_path
+from farmd.trees.beneath import handle_of
 from farmd.trees.native import excludes
+from farmd.trees.undo.file import LOG_NAME, UndoFile
+from farmd.trees.undo.log import begin
+from farmd.trees.undo.rollback import Rollback
 from tests.mirror.support.pair import DEADLINE_S, MIRROR, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 
@@ -58,6 +64,8 @@ class LogPair:
         self.mount, self.backing, self.copy = self.pair.mount, self.pair.backing, self.pair.copy
         self.journal = self.pair.journal
         self.receiver_folder = self.pair.base / "receiver"
+        self._attic = self.pair.base / "attic"
+        self._has_attic = True
 
     def __enter__(self) -> LogPair:
         self.receiver_folder.mkdir()
@@ -97,7 +105,36 @@ class LogPair:
         self.pair.secondary.do("confine", root=folders[0], receiver_folder=folders[1], readable=[])
         for fd in folders:
             os.close(fd)
+        if self._attic.exists():
+            with self._undo_log() as (_, file, attic):
+                handle = handle_of(attic) if self._has_attic else b""
+                self.pair.secondary.do("use-undo-log", file, root=folders[0], part="", attic=handle.hex())
         return folders[0]
+
+    @contextmanager
+    def _undo_log(self) -> Iterator[tuple[int, int, int]]:
+        with (
+            scoped(os.open(self.copy, os.O_RDONLY)) as root,
+            scoped(os.open(self._attic / LOG_NAME, os.O_RDWR | os.O_CREAT)) as file,
+            scoped(os.open(self._attic, os.O_RDONLY)) as attic,
+        ):
+            yield root, file, attic
+
+    def begin_undo_log(self, *, has_attic: bool = True) -> None:
+        """Later targets keep the present state of `copy`."""
+        self._has_attic = has_attic
+        self._attic.mkdir()
+        with self._undo_log() as (root, file, _):
+            begin(file, root, 0)
+
+    def end_undo_log(self) -> None:
+        self.pair.secondary.do("close-undo-logs")
+        shutil.rmtree(self._attic)
+
+    def roll_back(self) -> None:
+        self.pair.secondary.close()
+        with self._undo_log() as (root, file, attic):
+            Rollback(root, UndoFile(file), attic).run()
 
     def new_target(self, *inherited: int) -> EngineProcess:
         """The target's process, not confined yet."""

@@ -112,6 +112,11 @@ class MirrorNode:
         ]
 
     @property
+    def replicas(self) -> list[Path]:
+        """Each directory below `backing`, also on a primary."""
+        return [self.backing / name if self.several else self.backing for name in self.places]
+
+    @property
     def backing(self) -> Path:
         """Where its agent writes to the replica."""
         return mounts(self.state / "m") / BACKING

@@ -190,7 +190,13 @@ class SimAgent(agent.Agent):
             ),
             secondary=SimpleNamespace(receiving=False, progress=None, own_error=""),
             snapshot=SimpleNamespace(
-                poll=self._look_at_snapshot, check=_nothing, record=None, record_if_unchanged=None, lost=""
+                poll=self._look_at_snapshot,
+                check=_nothing,
+                record=None,
+                record_if_unchanged=None,
+                lost="",
+                at_risk="",
+                shown=None,
             ),
             resync=SimpleNamespace(
                 running=None, progress=lambda: None, last=None, failures_for_room=0, forget_failures=lambda: None

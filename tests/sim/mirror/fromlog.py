@@ -72,8 +72,9 @@ class ResyncSocket:
 class _FrameByFrame(FrameSocket):
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
         super().send(op, meta, data)
-        self.flush()
-        pause()
+        if "soon" not in (meta or ()):  # A hint changes nothing, so it goes with the next frame.
+            self.flush()
+            pause()
 
 
 def _wait_for(job: Job) -> None:

@@ -175,6 +175,7 @@ def test_a_half_synced_replica_is_not_removed_without_force(ctl, tmp_path, has_s
     (folder / "record").write_bytes(encode_slot(MirrorRecord(bytes(16), NodeId(1), Generation(1, 1)), 0))
     if has_snapshot:
         (folder / SNAPSHOT).touch()
+        (folder / "snapshot.sum").touch()  # Of release f4aa1ade: a whole tree, which outlives its mirror.
 
     error = ctl("mirror", "remove", "db", code=8).err
 

@@ -25,9 +25,9 @@ from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
 from farmd.mirror.datapath.replica_state import SNAPSHOT, beside, read_record
+from farmd.mirror.datapath.snapshot_files import FILES
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.own_files import OwnFiles
-from farmd.mirror.node.local.snapshot import FILES
 from farmd.trees.beneath import remove_private
 
 

@@ -34,11 +34,12 @@ from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.kernel_mounts import without_links
 from farmd.mirror.datapath.replica_state import beside
-from farmd.mirror.node.local.snapshot import mkdir_and_test_sharing, walk
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.trees.attributes import give_owner_and_mode
 from farmd.trees.beneath import remove_private, sync_file_system
 from farmd.trees.native import excludes
+from farmd.trees.reflinks import mkdir_and_test_sharing
+from farmd.trees.walk import walk
 
 _SET_ASIDE, _UNFINISHED, _FILES = "set-aside", "setting-aside", "farmd-files"
 _ALL = 0

@@ -28,10 +28,13 @@ from farmd.mirror.datapath.filesystem import Tls, receive
 from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.background import Background
 from farmd.mirror.resync.checksum_pass import ChecksumPass, in_parts
+from farmd.mirror.resync.deferred import reserve_descriptors
 from farmd.mirror.resync.frames import FrameSocket
 from farmd.mirror.resync.log_target import LogResyncTarget
+from farmd.trees.beneath import open_below, open_folder_by_handle
 from farmd.trees.checksum import Options
 from farmd.trees.native import pause_received, written_pieces
+from farmd.trees.undo.keeper import Keeper
 
 _PROGRESS_S = 0.5
 """Seconds between two events `progress`."""
@@ -50,13 +53,19 @@ class Receiving:
         self._checksum_pass: ChecksumPass | None = None
         self._names: dict[int, list[bytes]] = {}
         self._resync: socket.socket | None = None
+        self._keeper = Keeper(lambda cause: send(calls.UndoLogFailed(cause)))
         self._stop_read, self._stop_write = os.pipe2(os.O_CLOEXEC)
+        reserve_descriptors(self._stop_read)
 
     def answer(self, command: calls.ReceivingCall[Any], fds: list[int]) -> Message:
         """Carry out a command."""
         match command:
             case calls.Confine():
                 confine(command.root, command.receiver_folder, command.readable, fds[0] if fds else None)
+            case calls.UseUndoLog():
+                self._use_undo_log(command, fds[0])
+            case calls.CloseUndoLogs():
+                self._keeper.close()
             case calls.AddPassPaths():
                 self._names.setdefault(command.token, []).extend(command.paths)
             case calls.ReceivePass():
@@ -85,6 +94,15 @@ class Receiving:
         for work in (self._passing, self._resyncing, self._streaming):
             work.wait()
 
+    def _use_undo_log(self, command: calls.UseUndoLog, file: int) -> None:
+        # A link cannot lead from one mount to another, so the attic must be opened through the replica's own.
+        attic = None
+        if command.attic:
+            with contextlib.suppress(OSError):
+                attic = open_folder_by_handle(command.root, command.attic)
+        with scoped(open_below(command.root, os.fsencode(command.part), os.O_PATH)) as directory:
+            self._keeper.add(directory, os.dup(file), attic)
+
     # ---- passes ----
 
     def _begin_pass(self, command: calls.ReceivePass, fds: list[int]) -> None:
@@ -100,6 +118,7 @@ class Receiving:
             excluded=target.excluded,
             from_disk=command.from_disk,
             before=Path(target.before),
+            keeper=self._keeper.address,
             name=command.name,
             memo_scope=command.memo_scope,
         )
@@ -148,7 +167,7 @@ class Receiving:
                 contextlib.closing(FrameSocket(secure)) as link,
             ):
                 on_first_change = partial(_drop_record_before_resync, target.before)
-                LogResyncTarget(command.root, link, on_first_change, target.excluded).run(differences)
+                LogResyncTarget(command.root, link, on_first_change, target.excluded, self._keeper).run(differences)
             return calls.PassEnded(target.token)
         except (FarmError, OSError) as error:
             return calls.PassEnded(target.token, error=reason_and_file(error))
@@ -169,6 +188,7 @@ class Receiving:
                     receiver_folder=command.receiver_folder,
                     excluded=command.excluded,
                     tls=Tls(fd, server=True, **command.tls) if command.tls else None,
+                    keeper=self._keeper.address,
                 )
             return calls.StreamEnded(code, text)
         except FarmError as error:

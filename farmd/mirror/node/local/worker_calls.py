@@ -155,6 +155,21 @@ class Confine(ReceivingCall[None], name="confine"):
     readable: tuple[Path, ...]
 
 
+class UseUndoLog(ReceivingCall[None], name="use-undo-log"):
+    """Keep what changes in the directory `part` of `root` in the log that comes with this command.
+
+    `attic` is the file handle of the log's attic; empty if that is on another file system.
+    """
+
+    root: int
+    part: str
+    attic: bytes
+
+
+class CloseUndoLogs(ReceivingCall[None], name="close-undo-logs"):
+    """Keep nothing more."""
+
+
 class AddPassPaths(ReceivingCall[None], name="names"):
     """Take some of the paths that the pass with this token compares."""
 
@@ -303,6 +318,12 @@ class StreamEnded(WorkerEvent, name="ended"):
 
     code: int = 0
     text: str = ""
+
+
+class UndoLogFailed(WorkerEvent, name="undo-log-failed"):
+    """The old state cannot be kept, so the child makes no more changes."""
+
+    text: str
 
 
 class WorkerGone(WorkerEvent, name="gone"):

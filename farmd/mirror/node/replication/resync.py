@@ -212,10 +212,11 @@ class Resync:
     async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
         self.running = RunningWork("resync from the log")
         try:
+            expected_bytes = (await primary.stats()).get("dirty_bytes", 0)
             log_token, token = _token(), _token()
             # Announce the stream first: that makes the target end the old stream's child before the resync begins.
             self._peer.say(messages.ExpectStream(token, epoch).encode())
-            self._peer.say(messages.ExpectResync(log_token, self.config.shape).encode())
+            self._peer.say(messages.ExpectResync(log_token, self.config.shape, expected_bytes).encode())
             async with self._expecting_answer(log_token):
                 link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
                 with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:

@@ -39,6 +39,7 @@ _MOST_WAITING = 16
 _MEMO_SCOPE = secrets.randbits(63)
 """Lets all children of this agent use one *memo*, although each has a new bind mount. See `cext/checksum/api.h`.
 A memo lets a comparison skip the files that were equal last time and have not changed since."""
+_NO_ROOM = "the replica needs its room"
 _SEARCH_S = 3.0
 """Seconds to find the paths that this node's log names. The primary waits 5 s for the TLS handshake that follows."""
 
@@ -96,6 +97,7 @@ class SecondarySide:
         self.own_error = ""  # The error with which the last resync failed here, for the status.
         self._is_read_from_disk = False
         """A pass of this resync has read all of the replica past the page cache."""
+        self._is_room_checked = False
         peer.handlers[messages.ANNOUNCE] = self._expect
         peer.handlers |= messages.PassPaths.handled_by(self._take_names) | messages.PassPace.handled_by(self._pace)
         peer.on_socket = self._on_socket
@@ -133,6 +135,7 @@ class SecondarySide:
     async def stop(self) -> None:
         """Stop receiving. On return nothing that the primary sent is written any more."""
         self.receiving = self._is_read_from_disk = False
+        self._is_room_checked = False
         for _, sock in self._unmatched.values():
             sock.close()
         self._unmatched.clear()
@@ -230,11 +233,14 @@ class SecondarySide:
                     raise
                 child.on_event = lambda event: self._on_event(child, event)
                 self._child = self.last_child = child
+            child = self._child
+            if changes and self.receiving:
+                await self._snapshot.protect(child, self._root)
             if changes and not self.receiving:  # `stop` ran meanwhile: nothing may be written any more
-                child, self._child = self._child, None
+                self._child = None
                 await child.end()
                 raise NOT_RECEIVING.error()
-            return self._child
+            return child
 
     async def _run_pass(self, sock: socket.socket, message: messages.ExpectPass) -> None:
         token, changes = message.token, message.mode == PassMode.COPY
@@ -260,6 +266,9 @@ class SecondarySide:
         async def begin() -> None:
             if from_disk:
                 await asyncio.to_thread(self._journal.watch_disk, self._root)
+            if changes and not self._is_room_checked:  # Only the first pass: applications wait for the last one.
+                self._is_room_checked = True
+                await self._snapshot.check_room(None)
             child = await self._receiver(changes=changes)
             for part in names:
                 await calls.AddPassPaths(token, part).send(child.do)
@@ -275,6 +284,7 @@ class SecondarySide:
 
         async def begin() -> None:
             await self._end_replaced()
+            await self._snapshot.check_room(message.expected_bytes)
             # Search the replica before waiting for the child, which may still be starting. If the search began only
             # after that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
@@ -319,7 +329,7 @@ class SecondarySide:
             answer = replace(answer, error=cause)
             _log.warning("a pass or resync ended early: %s", cause)
             if names_errno(_own_error(answer), *NO_ROOM):
-                self._snapshot.make_room()
+                self._snapshot.note_failure(_NO_ROOM)
         self._say(messages.TargetEnded(answer).encode())
         return answer
 
@@ -379,7 +389,10 @@ class SecondarySide:
                 # A primary that resigns also ends the stream, and its `Resigned` may come later if its disk hangs.
                 self._lose_stream(child, event.text, self._config.peer_timeout_s)
                 if event.code in NO_ROOM:
-                    self._snapshot.make_room()
+                    self._snapshot.note_failure(_NO_ROOM)
+            case calls.UndoLogFailed():
+                _log.warning("the undo log has failed: %r", event.text)
+                self._snapshot.note_failure(event.text)
             case calls.WorkerGone() if child is self._child:
                 self._lose_stream(child, "", 0.0)
 

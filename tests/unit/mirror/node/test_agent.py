@@ -328,7 +328,10 @@ async def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: 
 
     peer = cast(MirrorPeer, SimpleNamespace(call=call, say=lambda message: None, handlers={}))
     resync = Resync(replace(CONFIG, slowdown=0.0), None, tmp_path, 0, peer, pace)
-    tree = cast(PrimarySide, SimpleNamespace(must_compare_everything=no, resync_from_log=resync_from_log))
+    tree = cast(
+        PrimarySide,
+        SimpleNamespace(stats=AsyncMock(return_value={}), must_compare_everything=no, resync_from_log=resync_from_log),
+    )
 
     await resync.limit(5_000_000)
     rates.clear()
