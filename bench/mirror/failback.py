@@ -10,6 +10,10 @@ namespaces. `failback` is from the order to the attached stream, `held` the part
 the sync of the target's file system behind it, which the core wants before it says "up to date". `wire` is what the
 changed blocks alone take on the link. rsync pulls from its daemon in the source's namespace. `peak` is the most memory
 that the primary's data path or this process, which is the target, ever had.
+
+The target keeps an undo log. Each round is also done without one, and `undo x` is the ratio of the two, each up to the
+end of the sync: the cost on the bare transfer. The second table has that ratio for a whole failback between two real
+agents with TLS, from the primary's event `resync-started` to `resync-done`.
 """
 
 from __future__ import annotations
@@ -30,13 +34,27 @@ from typing import Any
 
 from bench.mirror.link import SOURCE, SOURCE_IP, TARGET, TARGET_IP, inside, link, see_rsync
 from bench.report import publish, table
+from farmd.base.files.handles import scoped
 from farmd.lab.netns import in_namespace
+from farmd.mirror.datapath.flag_file import FlagFile
+from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
+from farmd.model.events import MirrorEventType
+from farmd.stories.moments import utc_ms
 from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 
 PER_FOLDER = 100
 CHANGED = 200
 BLOCK = 65536
+AGENTS_FILES = 5000
+AGENT_PATCH = """
+import sys
+if "farmd.mirror.node" in sys.orig_argv and {is_bare}:
+    from farmd.mirror.datapath.snapshot_files import SnapshotFiles
+    SnapshotFiles.make = lambda *_: None
+"""
+"""No setting turns the undo log off."""
 
 
 def connect_over_link() -> tuple[socket.socket, socket.socket]:
@@ -104,29 +122,43 @@ def peak_mb(pair: LogPair) -> float:
     return round(max(int(text.partition("VmHWM:")[2].split()[0]) for text in texts) / 1024, 1)
 
 
+def fail_back(pair: LogPair, change: Callable[[], int], *, has_undo_log: bool) -> dict[str, float]:
+    """Lose the target, make the changes, and time its return."""
+    pair.await_empty_log()
+    pair.part()
+    changed = change()
+    with scoped(os.open(pair.copy, os.O_RDONLY)) as copy:
+        sync_file_system(copy)  # Here the primary's changes are on the same disk, and must not count as the target's.
+        if has_undo_log:
+            pair.begin_undo_log()
+        came = pair.fail_back()
+        since = time.monotonic()
+        sync_file_system(copy)
+        durable_s = time.monotonic() - since
+    if has_undo_log:
+        pair.end_undo_log()
+    times = {"failback_s": came["seconds"], "frozen_s": came["frozen_s"], "durable_s": durable_s}
+    return times | {"with_undo_s" if has_undo_log else "without_undo_s": came["seconds"] + durable_s, "bytes": changed}
+
+
+def medians_of(rounds: list[dict[str, float]]) -> dict[str, Any]:
+    """The median of each figure, and what the undo log costs."""
+    medians = {name: round(statistics.median(one[name] for one in rounds), 4) for name in rounds[0]}
+    return medians | {"undo_ratio": round(medians["with_undo_s"] / medians["without_undo_s"], 2)}
+
+
 def duel(pair: LogPair, theirs: Path, rounds: int, change: Callable[[], int]) -> dict[str, Any]:
     """The same changes to both, in turn; medians in seconds."""
-    series: dict[str, list[float]] = {"failback_s": [], "frozen_s": [], "durable_s": [], "rsync_s": []}
-    changed = 0
-    copy = os.open(pair.copy, os.O_RDONLY)
-    try:
-        for _ in range(rounds):
-            pair.await_empty_log()
-            pair.part()
+    series = []
+    for _ in range(rounds):
+        both: dict[str, float] = {}
+        for has_undo_log in (False, True):
             time.sleep(1.1)  # else rsync's quick check would miss some
-            changed = change()
-            came = pair.fail_back()
-            since = time.monotonic()
-            sync_file_system(copy)
-            series["durable_s"].append(time.monotonic() - since)
-            series["failback_s"].append(came["seconds"])
-            series["frozen_s"].append(came["frozen_s"])
-            series["rsync_s"].append(pull(theirs))
-    finally:
-        os.close(copy)
-    medians: dict[str, Any] = {name: round(statistics.median(values), 4) for name, values in series.items()}
+            both |= fail_back(pair, change, has_undo_log=has_undo_log) | {"rsync_s": pull(theirs)}
+        series.append(both)
+    medians = medians_of(series)
     print(f"  {medians}", file=sys.stderr, flush=True)  # trees are then compared and removed, which takes long
-    return medians | {"bytes": changed, "peak_mb": peak_mb(pair)}
+    return medians | {"peak_mb": peak_mb(pair)}
 
 
 def compare(pair: LogPair, theirs: Path) -> None:
@@ -176,6 +208,43 @@ def run(folder: Path, arguments: argparse.Namespace) -> list[dict[str, Any]]:
     return cases
 
 
+def between_agents(folder: Path, arguments: argparse.Namespace) -> list[dict[str, Any]]:
+    """Whole failbacks from the log and by checksums, with and without the undo log in turn."""
+    chance = random.Random(arguments.seed)
+    os.environ["TMPDIR"] = str(folder)
+
+    def once(plan: str, *, is_bare: bool) -> float:
+        two.ctl("stop")
+        one.wait("alone", lambda status: status["gate"] == "alone")
+        change_files(one.data, AGENTS_FILES, chance, fsync=False)
+        change_blocks(one.data / "big", chance)
+        if plan == "compare":
+            FlagFile(two.state / "m" / MUST_COMPARE_ALL).set()
+        os.sync()
+        with mutated(folder, AGENT_PATCH.format(is_bare=is_bare)):
+            two.start()
+        status = one.wait_in_sync()
+        if status["last_resync"]["plan"] != plan:
+            raise SystemExit(f"the resync's plan was not {plan}")
+        at_ms = {event["type"]: utc_ms(event["at"]) for event in status["events"]}
+        return (at_ms[MirrorEventType.RESYNC_DONE] - at_ms[MirrorEventType.RESYNC_STARTED]) / 1000
+
+    cases = []
+    with TwoNodes("bfb") as nodes:
+        small_files(nodes.one.data, AGENTS_FILES)
+        make_big(nodes.one.data / "big", arguments.big_mb)
+        one, two = begin(nodes)
+        for plan in ("log", "compare"):
+            series = [
+                {"without_undo_s": once(plan, is_bare=True), "with_undo_s": once(plan, is_bare=False)}
+                for _ in range(arguments.rounds)
+            ]
+            name = f"{CHANGED} of {AGENTS_FILES} files and 1 % of {arguments.big_mb} MiB"
+            cases.append({"case": name, "plan": plan} | medians_of(series))
+        equal(nodes, one)
+    return cases
+
+
 def main() -> int:
     """Print the table, write the JSON."""
     parser = argparse.ArgumentParser()
@@ -188,15 +257,17 @@ def main() -> int:
     see_rsync()
     with tempfile.TemporaryDirectory(prefix="failback-bench-", dir=arguments.folder) as folder:
         cases = run(Path(folder), arguments)
+        agents = between_agents(Path(folder), arguments)
     rows = []
     for one in cases:
         times = [one[name] for name in ("failback_s", "frozen_s", "durable_s", "rsync_s")]
         faster, wire_s = round(times[3] / times[0], 1), round(one["bytes"] * 8 / one["gbit"] / 1e9, 4)
-        rows.append([one["case"], f"{one['gbit']} Gb/s", *times, faster, wire_s, one["peak_mb"]])
-    print(
-        table(["", "link", "failback s", "held s", "durable s", "rsync s", "times faster", "wire s", "peak MB"], rows)
-    )
-    print(publish("mirror-failback", {"sizes": vars(arguments) | {"folder": str(arguments.folder)}, "cases": cases}))
+        rows.append([one["case"], f"{one['gbit']} Gb/s", *times, faster, wire_s, one["peak_mb"], one["undo_ratio"]])
+    heads = ["", "link", "failback s", "held s", "durable s", "rsync s", "times faster", "wire s", "peak MB", "undo x"]
+    print(table(heads, rows))
+    print(table(["between agents", "plan", "without s", "with s", "undo x"], [list(one.values()) for one in agents]))
+    sizes = vars(arguments) | {"folder": str(arguments.folder)}
+    print(publish("mirror-failback", {"sizes": sizes, "cases": cases, "agents": agents}))
     return 0
 
 
