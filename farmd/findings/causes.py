@@ -43,7 +43,7 @@ CONSEQUENCES = (
 """These often follow from another problem. The later one stands, the less it says about the cause."""
 OF_THE_DATA = ("split-brain", "replicas-differ", "data-not-mirrored", "writes-not-mirrored", "unguarded-directory")
 """No other problem explains these."""
-DECISIVE = ("no-current-replica", "records-lost", "restore-unfinished")
+DECISIVE = ("no-current-replica", "records-lost", "restore-unfinished", "farm-not-started")
 """These keep a module down, whatever else is wrong."""
 
 

@@ -89,7 +89,7 @@ def lasting_outages(
             split = SPLIT_BRAIN(mirror=pair.name).variant(remedy=recovery.SPLIT_BRAIN_REMEDY)
             yield Outage(_said_by(holders, split), [pair.name])
         elif pair.primary and pair.primary.mirror.get("restoring") and (restore := next(restores, None)):
-            yield Outage(restore, [pair.name])
+            yield Outage(restore, [pair.name], pair.absent)
         elif record_needs_all(view, statuses) and any(one.lacks_arbiter for one in pair.replicas):
             away = silent_voters(view)
             lost = _said_by(holders, recovery.RECORDS_LOST(module=pair.name, absent=away))
@@ -110,12 +110,12 @@ def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]
 def _without_quorum(view: FarmStatus, nodes: list[str], problems: Sequence[ProblemData]) -> Iterator[Outage]:
     away = silent_voters(view)
     modules = list(view.get("pairs", ()))
+    found = recovery.NO_QUORUM(left=nodes, away=away)
     if reported := next(filter(NO_LEASE.matches, problems), None):
-        found = recovery.NO_QUORUM(away=away)
         yield Outage(reported | {"text": found.text, "next_step": found.remedy}, modules, away, _WITHOUT_QUORUM)
     elif not (unstarted := next(filter(FARM_NOT_STARTED.matches, problems), None)):
         if all("code" in one for one in problems):  # Release 80bd2e1d sends no codes.
-            yield Outage(_said_by(nodes, recovery.NO_QUORUM(away=away)), modules, away, _WITHOUT_QUORUM)
+            yield Outage(_said_by(nodes, found), modules, away, _WITHOUT_QUORUM)
     elif modules:  # As after `farmctl restore`.
         yield Outage(unstarted, modules, away, _WITHOUT_QUORUM)
 

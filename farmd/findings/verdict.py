@@ -34,7 +34,7 @@ from farmd.findings.catalogue.health import (
     SERVICE_STOPPED,
 )
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
-from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
+from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN, VOTER_IS_NEW
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.fates import ServiceFate, fates, needed_voters
@@ -178,6 +178,7 @@ def verdict(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = 
     errors = [one for one in problems if one["severity"] == Severity.ERROR or one.get("is_departure")]
     outages = [ejection(one, problems) or one for one in _of_all(statuses, _outages) if not is_planned(one, problems)]
     risks = [*_of_all(statuses, _single_replicas), *filter(NO_SPARE_VOTE.matches, problems)]
+    risks += filter(VOTER_IS_NEW.matches, problems)  # A takeover may need its vote.
     warnings = [one for kind in RISK_WARNINGS for one in problems if kind.matches(one)]
     voters = needed_voters(view, statuses)
     faults = [*errors, *outages, *risks]

@@ -131,8 +131,9 @@ def test_the_last_node_serves_without_quorum_and_new_servers_join_at_once(lab):
         shell(lab, node, join_line(lab, "node2", command))
     shell(lab, "node2", "farmctl status --wait 100")
     lose_power(lab, "node2")
+    Farm(lab).wait("node1 misses node2", lambda: not lab.api("node1").status().data["healthy"])
     assert json.loads(recover(lab, "node1", "--json --yes"))["data"]["actions"] == []
-    Farm(lab).wait("the new server has taken over", lambda: rows(lab) == 1000)
+    assert rows(lab) == 1000
 
 
 def test_the_newer_replica_serves_after_the_voters_have_lost_their_records(lab):
@@ -166,6 +167,9 @@ def test_a_stale_replica_serves_and_either_side_of_the_split_brain_can_be_kept(l
     boot(lab, "node1")
     wait_cause(lab, "node1", "split-brain")
     assert "--keep db=node1" in recover(lab, "node1", "--yes --accept-loss db", exits=ExitCode.REFUSED)
+    if kept == "node1":  # The first try loses its terminal when it has stopped the primary.
+        shell(lab, "node1", "farmctl recover --yes --accept-loss db --keep db=node1 2>&1 | sed '/^-> Stop/q'")
+        assert rows(lab) is None
     recover(lab, "node1", typed=f"{kept}\ny\ny\n")
     assert rows(lab) == count
     in_order(lab, kept)
@@ -177,7 +181,7 @@ def test_a_backup_is_restored_without_the_old_primary(lab):
     assert DATA in recover(lab, "node2", "--restore db --yes --off node1 --accept-loss db")
     lab.power("node2", Power.REBOOT)
     recover(lab, "node2", "--restore db --yes --off node1 --accept-loss db")
-    assert "[restore-unfinished]" in shell(lab, "node2", "farmctl status")
+    wait_cause(lab, "node2", "restore-unfinished")
     assert rows(lab) is None
 
     shell(lab, "node2", RESTORE)

@@ -235,7 +235,9 @@ class Mirrors(Controller):
         findings = [one for each in found for one in path_findings(each)]
         findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
         findings += [
-            RESTORE_UNFINISHED(module=each["name"], directories=[one["path"] for one in each["directories"]])
+            RESTORE_UNFINISHED(
+                module=each["name"], primary="the primary", directories=[one["path"] for one in each["directories"]]
+            )
             for each in found
             if each.get("restoring")
         ]

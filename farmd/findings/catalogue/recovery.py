@@ -11,7 +11,7 @@ _START_OR_RECOVER = "Start {absent}, which loses nothing. If you cannot, run " +
 # ---- outages. Each stands for the problems that follow from it: see `farmd.findings.outages` ----
 
 NO_QUORUM = NO_LEASE.variant(
-    text="no quorum: nobody serves without a vote from {away:,}",
+    text="no quorum: {left} cannot serve without {away}",
     remedy="Start {away}, or fix the network: service then resumes by itself. If you cannot, run " + _RECOVER,
 )
 ONLY_STALE_REPLICA = error(
@@ -44,7 +44,7 @@ VOTES_LOST = RECORDS_LOST.variant(text="nobody serves: too many voters have lost
 RESTORE_UNFINISHED = error(
     "restore-unfinished",
     "{module} does not start on this node while a backup is being restored",
-    "Restore the backup into {directories} on the primary. Then run `farmctl recover --restored {module}`",
+    "Restore the backup into {directories} on {primary}. Then run `farmctl recover --restored {module}`",
     runbook="backup-restore",
 )
 SPLIT_BRAIN_REMEDY = "Run `farmctl recover`: it shows both replicas, and asks which to keep"

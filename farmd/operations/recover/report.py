@@ -134,7 +134,7 @@ def remaining_steps(health: HealthVerdict) -> Iterator[str]:
     for pair in pairs:
         if pair.primary and pair.primary.mirror.get("restoring"):
             directories = [one["path"] for one in pair.primary.mirror["directories"]]
-            yield f"On {pair.primary.node}: {RESTORE_UNFINISHED(module=pair.name, directories=directories).remedy}"
+            yield RESTORE_UNFINISHED(module=pair.name, directories=directories, primary=pair.primary.node).remedy
     members = len(health.view["members"])
     for at, node in enumerate(missing):
         still_missing = len(missing) - at

@@ -6,6 +6,7 @@ It looks again after each answer: a missing node may have returned while the per
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -101,7 +102,8 @@ class Recovery:
 
     def _ask_nodes(self) -> HealthVerdict:
         client = self._cluster.client()
-        answer = retry(client.status, _RESTART_S if self._me else 0, is_restarting, _POLL_S)
+        is_started = self._me or os.path.exists(self._cluster.socket)  # After a boot, its engine follows in seconds.
+        answer = retry(client.status, _RESTART_S if is_started else 0, is_restarting, _POLL_S)
         if not answer.data["farm"] or is_explained(answer.data):
             raise recovery.NOTHING_TO_RECOVER.error()
         self._me = answer.node

@@ -4,6 +4,7 @@
 import pytest
 
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER
+from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
@@ -63,9 +64,10 @@ def test_all_nodes_know_of_a_site_that_is_deleted_on_one(kind, state):
     assert (health.is_healthy, states.get("website"), states.get("shopdb")) == (not state, state, None)
 
 
-def test_without_a_spare_vote_everything_is_at_risk():
+@pytest.mark.parametrize("finding", [NO_SPARE_VOTE(away=["witness"]), VOTER_IS_NEW(wait_s=10)])
+def test_without_a_spare_vote_everything_is_at_risk(finding):
     cluster = Cluster()
-    cluster.said["node1"]["problems"] = [NO_SPARE_VOTE(away=["witness"]).as_problem()]
+    cluster.said["node1"]["problems"] = [finding.as_problem()]
     health, states = judge(cluster)
     assert (health.is_healthy, list(states.values())) == (False, ["at-risk"] * 4)
 

@@ -3,9 +3,12 @@
 
 import itertools
 from dataclasses import replace
+from unittest.mock import MagicMock
 
 import pytest
 
+from farmd.cli.cluster.recover import recover
+from farmd.cli.session import Session
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.agent import DISK_HANGS
 from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE_VOTERS_AWAY, NODE_FAILED
@@ -14,6 +17,9 @@ from farmd.findings.catalogue.modules import MODULE_WAITS
 from farmd.findings.catalogue.usage import CONSENT_NEEDED
 from farmd.findings.causes import root_causes
 from farmd.findings.verdict import verdict
+from farmd.operations.clients import Clients
+from farmd.operations.progress import run
+from farmd.operations.recover import steps
 from farmd.operations.recover.consent import RecoveryConsent
 from farmd.operations.recover.plan import RecoveryChoices, RecoveryPlan, plan_recovery
 from tests.raising import raises_kind
@@ -229,3 +235,44 @@ def test_voters_that_are_heard_but_take_the_cluster_for_new_are_no_quorum(node1,
 def test_an_outage_hides_no_disk_that_has_really_failed():
     health = cluster(None, SOUND, witness=False, more=[DISK_HANGS(mirror="db", cause="it hangs", limit_s=1, other=1)])
     assert [one["code"] for one in health.problems] == ["no-lease", "disk-hangs"]
+
+
+@pytest.fixture
+def farmd(monkeypatch):
+    """A mock of the API, which shows `farmd.health` from node2."""
+    farmd = MagicMock(health=cluster(None, STALE))
+    farmd.status = lambda: MagicMock(node="node2", data=farmd.health.statuses["node2"])
+    farmd.other_statuses = lambda *_: farmd.health.statuses
+    farmd.last_write().data = {"at": None}
+    off = MagicMock(**{"status.side_effect": OSError})
+    monkeypatch.setattr(Clients, "client", lambda self: off if self.node == "node1" else farmd)
+    monkeypatch.setattr(steps, "_STEADY_S", 0)
+    return farmd
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_no_data_is_given_up_if_the_missing_node_returns_while_the_person_thinks(farmd, tmp_path, returns):
+    def agree(_):
+        if returns:
+            farmd.health = cluster(PRIMARY, MIXED | {"role": "target"})
+
+    farmd.order_module.side_effect = lambda *_: setattr(farmd, "health", cluster(None, PRIMARY))
+    shown = []
+    run(steps.Recovery(Clients(tmp_path), RecoveryChoices(), RecoveryConsent(agree=agree)).carry_out(5), shown.append)
+    assert farmd.order_module.called == bool(shown[-1].answer["data"]["losses"]) == (not returns)
+
+
+@pytest.mark.parametrize(
+    ("options", "kind"),
+    [
+        ({"off": ["node9"]}, recovery.UNKNOWN_NAME),
+        ({"accept_loss": ["web"]}, recovery.UNKNOWN_NAME),
+        ({"keep": ["db=node1"]}, recovery.UNKNOWN_NAME),
+        ({"keep": ["node2"]}, recovery.KEEP_MALFORMED),
+        ({"keep": ["db=node1", "db=node2"]}, recovery.OPTIONS_CONTRADICT),
+        ({"restore": ["db"], "restored": ["db"]}, recovery.OPTIONS_CONTRADICT),
+    ],
+)
+def test_wrong_options_are_refused(farmd, tmp_path, options, kind):
+    with raises_kind(kind):
+        recover(Session(tmp_path), **options)
