@@ -81,19 +81,19 @@ def test_a_drill_uses_every_database_and_a_failed_one_refuses_a_switchover(lab):
     sql(lab, 'CREATE DATABASE "my shop"')
     tables = "CREATE EXTENSION hstore; CREATE TABLE items AS SELECT generate_series(1, 1000); CHECKPOINT"
     must(lab, "node1", "runuser", "-u", "postgres", "--", "psql", "my shop", "-c", tables)
-    sh(lab, "node2", f"mv {library} /root")
+    sh(lab, "node2", f"mv {library} /var/tmp")
 
     for command in ("drill db --standby", "switchover db"):
         status, said = farmctl(lab, command)
         assert (bool(status), "database my shop" in said, "hstore" in said) == (True, True, True), said
 
-    sh(lab, "node2", f"mv /root/hstore.so {library}")
+    sh(lab, "node2", f"mv /var/tmp/hstore.so {library}")
     assert "databases: 3, tables: 2, rows: 1000" in must(lab, "node1", "farmctl", "drill", "db", "--standby")
 
 
 def test_one_export_is_a_warning_that_stops_neither_a_drain_nor_a_switchover(lab):
     def is_reported(node):
-        sql(lab, "COPY t TO '/srv/export/t.csv' CSV; SELECT pg_sleep(0.5)")
+        sql(lab, "COPY (SELECT 1) TO '/srv/export/t.csv' CSV; SELECT pg_sleep(0.5)")
         return any(one["code"] == "writes-not-mirrored" for one in lab.api(node).status().data["problems"])
 
     for node, command in (("node1", "drain node1 && farmctl undrain node1"), ("node2", "switchover db")):

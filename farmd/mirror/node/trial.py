@@ -41,6 +41,7 @@ from farmd.base.phrases import last_line_of
 from farmd.base.waiting import is_set_within
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.findings.catalogue.agent import (
+    AGENT_DOES_NOT_RUN,
     CLONE_CHANGED,
     CLONE_TOO_BUSY,
     SANDBOX_FAILED,
@@ -106,7 +107,7 @@ async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
     """Clone the replica and try the application, unless `_watch` ends that first. Raises FarmError, OSError."""
     line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
-        raise TRIAL_GAVE_WAY.error()
+        raise AGENT_DOES_NOT_RUN.error()
     with ExitStack() as held:
         held.callback(asyncio.create_task(line.listen(lambda _: None)).cancel)
         held.callback(line.close)
