@@ -12,6 +12,7 @@
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
     python -m farmd.host.datafolders owners USER,.. PATH... the users and groups that own them, with their numbers
+    python -m farmd.host.datafolders inside USER,.. PATH... the same, and the system's accounts that own a subfolder
     python -m farmd.host.datafolders give IDS PATH...     gives all in them its owner's number on this server
 
 It prints one answer as JSON and ends, so farmd runs it like any tool (`farmd.host.command`); `farmd.base.net.rpc` is
@@ -245,6 +246,7 @@ def main() -> None:
     verbs["parents"] = describe_parents
     verbs["like"] = lambda said: make_parents(said[1:], json.loads(said[0]))
     verbs["owners"] = lambda said: owners_of(said[1:], said[0].split(","))
+    verbs["inside"] = lambda said: owners_of(said[1:], said[0].split(","), inside=True)
     verbs["give"] = lambda said: give(said[0], said[1:])
     verbs["holds"] = lambda said: holds(said[0], int(said[1]))
     try:

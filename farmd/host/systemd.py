@@ -266,6 +266,12 @@ async def siblings_at_boot(starter: str, unit: str) -> list[str]:
     return sorted(one for one in names if one != unit.removesuffix(".service"))
 
 
+async def active_relatives(unit: str, dependency: str, suffix: str) -> list[str]:
+    """The active units with this `suffix` that a property of `unit` lists, such as ConsistsOf. Raises KernelError."""
+    names = sorted(one for one in shlex.split(await properties(unit, dependency)) if one.endswith(suffix))
+    return [one for one in names if (await show(one)).runs]
+
+
 async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
     """Have units start at boot, or not. Raises KernelError."""
     argv = ["systemctl", "enable" if is_enabled else "disable", "--", *units]

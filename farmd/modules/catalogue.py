@@ -41,6 +41,7 @@ from farmd.findings.catalogue.files import (
     PEER_WITHOUT_MIRROR,
     PORT_NOT_FOUND,
     SERVICE_MISSING,
+    UNIT_HAS_PARTS,
     UNIT_NOT_INSTALLED,
     UNIT_NOT_RUNNING,
 )
@@ -103,7 +104,7 @@ class ReadyModule:
     start_s: float = 0.0
     """How long a start takes with `settings`, if they replace the unit's own way to start."""
     trial: str = ""
-    """Mode `mirror`: a script that starts the application on a clone of its data, and asks it something."""
+    """Mode `mirror`: a script that reads all data of the application, which a standby drill has started."""
     checkpoint: str = ""
     """Mode `mirror`: a shell command after which little is left to write when the application ends."""
     mistakes: str = ""
@@ -173,7 +174,7 @@ def _fits(entry: ReadyModule, unit: str) -> bool:
 
 
 def trial_script(services: Sequence[str]) -> str:
-    """The script that starts one of these units on a clone of its data; "" if no entry has one."""
+    """The query for a standby drill of one of these units; "" if no entry has one."""
     return _script(services, lambda entry: entry.trial)
 
 
@@ -185,17 +186,6 @@ def checkpoint_script(services: Sequence[str]) -> str:
 def validation_script(services: Sequence[str]) -> str:
     """The command that prints why one of these units would not start again; "" if no entry has one."""
     return _script(services, lambda entry: entry.mistakes)
-
-
-def changed_options(settings: Mapping[str, Mapping[str, str]]) -> list[str]:
-    """The arguments for `validation_script`: each plain `-c name=value` that a person has put into a database's start.
-
-    A ready module's own options are left out, because its command picks them by the application's version.
-    """
-    plain = re.compile(r"""\s-c\s+("?)([\w.]+=[\w.,:/*+-]+)\1(?=[\s;]|'?$)""")
-    unit = next((one for one in settings if validation_script([one])), "")
-    ours = {one for entry in entries() for _, one in plain.findall(entry.settings.get("ExecStart", ""))}
-    return [f"-c{one}" for _, one in plain.findall(settings.get(unit, {}).get("ExecStart", "")) if one not in ours]
 
 
 def is_database(unit: str) -> bool:
@@ -273,6 +263,11 @@ async def plan(
         again = f"when {directories[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
         notes += await _boot_notes(unit, me, wanted.other)
+        notes += [
+            f"WARNING: {socket} would start {unit} on the standby, too. Let the service listen by itself, and run "
+            f"`systemctl disable --now {socket}` on both servers"
+            for socket in await systemd.active_relatives(unit, "TriggeredBy", ".socket")
+        ]
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
     settings = _settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
@@ -392,7 +387,8 @@ async def _settings_to_mirror(
         places += [*packaged, *settings_files.of_init_script(unit), *filter(os.path.isfile, named)]
         if not places and not folder:
             notes.append(f"farmd could not find out where {unit} has its settings. Keep them the same on both servers")
-    uid = user_id(state.user) or processes.user_of(state.main_pid)
+    # The instances of a template share its folder, so none of them may take that along.
+    uid = 0 if "@" in unit else user_id(state.user) or processes.user_of(state.main_pid)
     return discovery.settings_to_mirror(unit, uid, places, directories, notes)
 
 
@@ -474,9 +470,18 @@ async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitStat
             continue
         state = await systemd.show(unit)
         if state.load == "loaded":
-            return unit, state
+            return await _behind_wrapper(unit, state)
     wanted = service or " or ".join(entry.units)
     raise UNIT_NOT_INSTALLED.error(unit=wanted)
+
+
+async def _behind_wrapper(unit: str, state: systemd.UnitState) -> tuple[str, systemd.UnitState]:
+    """The unit that does the work. Debian's postfix and openvpn, for example, only start their instances."""
+    parts = await systemd.active_relatives(unit, "ConsistsOf", ".service") if state.sub == "exited" else []
+    parts = [one.removesuffix(".service") for one in parts]
+    if len(parts) > 1:
+        raise UNIT_HAS_PARTS.error(unit=unit, parts=parts)
+    return (parts[0], await systemd.show(parts[0])) if parts else (unit, state)
 
 
 def _spoken(vip: Address, port: str, speaks: str) -> str:

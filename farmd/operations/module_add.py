@@ -89,7 +89,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
         text = f"module {name} is {result}: see `farmctl module show {name}`"
         data_here = bool(wanted.other) and is_managed(config)
         if data_here:
-            text += f"\nWhen {wanted.other} has a replica, see whether it works: farmctl drill {name} --standby"
+            text += f"\nWhen {wanted.other} has a replica, `farmctl status` says whether it has passed a drill"
         if not data_here and not had_mirror and has_mirror(folder):
             text += f"\nThen, on the server with the data: farmctl promote {name} --accept first"
             remark = "a new mirror's application does not start until you say which server has the right files"

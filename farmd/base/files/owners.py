@@ -14,6 +14,8 @@ IdsByName = Mapping[str, Sequence[int]]
 _DYNAMIC = range(61184, 65520)
 """systemd lends these numbers to units with DynamicUser=, and gives such a unit its files at each start."""
 _NOBODY = 65534
+_FIRST_PERSON = 1000
+"""Packages get lower numbers for their accounts, in the order of their installation."""
 
 
 def is_lent(number: int) -> bool:
@@ -64,12 +66,19 @@ def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) ->
                     os.chown(name, uid, gid, dir_fd=fd, follow_symlinks=False)
 
 
-def owners_of(folders: Iterable[str], users: Iterable[str]) -> tuple[dict[str, int], dict[str, int]]:
+def owners_of(
+    folders: Sequence[str], users: Iterable[str], *, inside: bool = False
+) -> tuple[dict[str, int], dict[str, int]]:
     """The users and the groups, with their numbers, that own `folders` or are `users`. Raises OSError.
 
-    Left out are root, numbers without a name, and those that systemd lends.
+    Left out are root, numbers without a name, and those that systemd lends. `inside` adds the system's accounts that
+    own a subfolder: a spool often is root's, and its queues are the service's.
     """
     found = [(about.st_uid, about.st_gid) for about in map(os.stat, folders)]
+    for entry in (entry for folder in folders if inside for entry in os.scandir(folder)):
+        with suppress(FileNotFoundError):
+            if entry.is_dir(follow_symlinks=False) and max(entry.stat().st_uid, entry.stat().st_gid) < _FIRST_PERSON:
+                found.append((entry.stat().st_uid, entry.stat().st_gid))
     for name in users:
         with suppress(KeyError):
             found.append(((account := pwd.getpwnam(name)).pw_uid, account.pw_gid))

@@ -25,7 +25,7 @@ from farmd.daemon.modules.requests import (
     OwnerNamesBody,
 )
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.host import datafolders, systemd
+from farmd.host import datafolders, package_files, systemd
 from farmd.model.mirror_change import OwnerIdsData
 
 _ASK_S = 5.0
@@ -61,6 +61,9 @@ async def copy_parents(nodes: ClusterNodes, peer: str, directories: Sequence[str
 
     The directories themselves get their owners and modes from the resync.
     """
+    if await asyncio.to_thread(all, (os.path.isdir(os.path.dirname(one)) for one in directories)):
+        return
+    # farmd's sandbox hides some folders.
     here = (await parents_here(directories))["parents"]
     if lacking := [one for one in directories if os.path.dirname(one) not in here]:
         body = to_json(DirectoriesBody("\n".join(lacking)))
@@ -83,7 +86,10 @@ async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
 async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str], units: Sequence[str]) -> OwnerIds:
     """Compare the owners of `directories`, and the users of `units`, with the names on `standby`. Raises FarmError."""
     runners = [(await systemd.show(unit)).user for unit in units] if systemd.present() else []
-    users, groups = await datafolders.ask("owners", ",".join(filter(None, runners)), *directories)
+    # In a container's volume, a number may be that of one of this server's accounts by chance.
+    packaged = [unit for unit in units if systemd.present() and (await package_files.of_unit(unit)).packages]
+    verb = "inside" if packaged else "owners"
+    users, groups = await datafolders.ask(verb, ",".join(filter(None, runners)), *directories)
     if not (users or groups):
         return OwnerIds()
     try:

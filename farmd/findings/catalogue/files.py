@@ -224,6 +224,13 @@ UNIT_NOT_RUNNING = refusal(
     "Start it: systemctl start {unit}",
     raises=BadRequest,
 )
+UNIT_HAS_PARTS = refusal(
+    "unit-has-parts",
+    "{unit}",
+    "it runs nothing itself, and only starts {parts}",
+    "Name one of them with --service",
+    raises=BadRequest,
+)
 DATA_NOT_FOUND = refusal(
     "data-not-found",
     "{unit}",

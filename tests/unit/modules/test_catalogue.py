@@ -25,7 +25,13 @@ from farmd.cli.module import install
 from farmd.cli.session import Session
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import routes
-from farmd.findings.catalogue.files import DATA_NOT_FOUND, LISTENS_ON_LOOPBACK, PEER_WITHOUT_MIRROR, UNIT_NOT_RUNNING
+from farmd.findings.catalogue.files import (
+    DATA_NOT_FOUND,
+    LISTENS_ON_LOOPBACK,
+    PEER_WITHOUT_MIRROR,
+    UNIT_HAS_PARTS,
+    UNIT_NOT_RUNNING,
+)
 from farmd.findings.catalogue.operations import MODULE_HAS_OTHER_VIPS
 from farmd.host import datafolders, systemd
 from farmd.model.module_options import ReadyOptions
@@ -356,3 +362,18 @@ def test_a_folder_is_found_below_a_dead_mount(tmp_path: Path, monkeypatch: pytes
         monkeypatch.setattr(os, name, failing(getattr(os, name)))
     patterns = [f"{tmp_path}/%I", f"{tmp_path}/*/*", f"{tmp_path}/missing"]
     assert catalogue._places(patterns, "postgresql@15-main") == [str(dead)] * 2
+
+
+async def test_a_unit_that_only_starts_an_instance_stands_for_it(monkeypatch):
+    def state(unit):
+        active = "inactive" if unit.startswith("mail@off") else "active"
+        return systemd.UnitState("loaded", active, "running" if "@" in unit else "exited", 0, "success", 0, 0)
+
+    parts = ["mail@-.service mail@off.service", "mail@a.service mail@b.service"]
+    monkeypatch.setattr(systemd, "show", AsyncMock(side_effect=state))
+    monkeypatch.setattr(systemd, "properties", AsyncMock(side_effect=parts))
+    wanted = ReadyOptions("192.0.2.100", "mail", ("9/udp",))
+
+    assert (await catalogue.plan("farm", wanted, "node1", {})).unit == "mail@-"
+    with raises_kind(UNIT_HAS_PARTS, parts=["mail@a", "mail@b"]):
+        await catalogue.plan("farm", wanted, "node1", {})

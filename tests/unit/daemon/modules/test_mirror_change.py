@@ -63,6 +63,7 @@ class Node:
 @pytest.fixture(autouse=True)
 def paths_as_they_are(monkeypatch):
     monkeypatch.setattr(layout, "with_real_paths", AsyncMock(side_effect=lambda config: config))
+    monkeypatch.setattr(layout, "copy_parents", AsyncMock())
 
 
 async def test_a_primary_waits_for_the_command_and_then_for_the_applications_end(tmp_path):

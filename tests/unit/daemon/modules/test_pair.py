@@ -599,6 +599,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
     standby = module_with(mirrors, keeper, AsyncMock())
     standby._machine.state = PairState.SECOND
     manager = MagicMock(pair=lambda _: standby, agents_unfit=lambda _: "")
+    manager.trial().known_failure = AsyncMock(return_value="")
 
     async def call(*_: str, within_s: float) -> MagicMock:
         return MagicMock(data=await routes._fitness(manager, MagicMock()))
