@@ -286,6 +286,39 @@ def test_a_drain_in_the_console_moves_the_visitors(lab, visitors, tmp_path):
         person.close()
 
 
+def test_recover_serves_all_clients_from_the_last_of_three_servers(lab, visitors, commits):
+    wait_healthy(lab)
+    last = database.other(database.primary(lab))
+    lost = [node for node in NODES if node != last]
+    server = lab.server(last)
+
+    database.lose_power(lab, *reversed(lost))  # The third voter first, so that the standby cannot take over.
+
+    Farm(lab).wait("status names the way out", lambda: "farmctl recover" in server.run(["farmctl", "status"]).stdout)
+    assert "--off" in server.run(["farmctl", "recover", "--yes"]).stderr
+    must(lab, last, f"farmctl recover --yes --off {lost[0]} --off {lost[1]} --accept-loss db")
+    database.goes_on(lab, commits)
+    visitors.wait_served_by([last])
+
+    database.get_power(lab, *lost)
+    visitors.wait_served_by(NODES)
+    database.in_order(lab, last)
+    wait_healthy(lab)
+    assert visitors.take_failed(), "visitors have seen the outage"
+
+
+def test_the_standby_of_an_upgraded_module_proves_itself_once_that_is_turned_on(lab, commits):
+    file = lab.server("node1").path("/etc/farmd/modules/db/module.toml")
+    file.write_text('trial = "auto"\n' + file.read_text())
+
+    must(lab, "node1", "farmctl apply")
+
+    standby = lab.api(database.other(database.primary(lab)))
+    Farm(lab).wait("it has read the rows", lambda: "rows:" in standby.module("db").data["trial"]["text"], seconds=180)
+    assert "the standby of db last passed its drill" in must(lab, "node3", "farmctl status")
+    assert runs_of_postgresql(commits) == 1
+
+
 def test_visitors_leave_a_node_that_answers_500_under_tls_while_its_check_passes(lab):
     """Only the access log shows the status, and it has Debian's owner and mode. The shop has a group of its own."""
     certificate = new_certificate(str(VIP))
