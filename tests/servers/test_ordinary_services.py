@@ -114,8 +114,9 @@ def five(lab):
 
 
 @each_service
-def test_the_standby_passes_its_drill(five, service):
-    assert "answered" in must(five, "node1", f"farmctl drill {service.unit} --standby")
+def test_the_standby_passes_its_drill_unasked(five, service):
+    passed = f"the standby of {service.unit} last passed its drill"
+    Farm(five).wait(passed, lambda: passed in shell(five, "node2", "farmctl status").stdout, seconds=120)
 
 
 @pytest.fixture(scope="module")

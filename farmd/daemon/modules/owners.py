@@ -61,7 +61,7 @@ async def copy_parents(nodes: ClusterNodes, peer: str, directories: Sequence[str
 
     The directories themselves get their owners and modes from the resync.
     """
-    if await asyncio.to_thread(all, (os.path.isdir(os.path.dirname(one)) for one in directories)):
+    if await asyncio.to_thread(all, map(os.path.isdir, map(os.path.dirname, directories))):
         return
     # farmd's sandbox hides some folders.
     here = (await parents_here(directories))["parents"]
