@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import FILE
-from farmd.mirror.datapath.replica_state import BEFORE, read_record
 from tests.mirror.support.nodes import VOTERS, MirrorNode, TwoNodes, begin, equal, fail_over, mutated
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
@@ -207,7 +206,7 @@ def test_a_target_is_half_synced_only_from_the_first_change_and_on_ext4_status_t
         waits.unlink()
         one.ctl("start")
         one.ctl("promote")
-        two.wait("changed", lambda status: status["snapshot"] and not read_record(two.state / "m" / BEFORE))
+        two.wait("changed", lambda status: "is kept" in status["why"])
 
 
 @rotates

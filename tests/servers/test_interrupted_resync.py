@@ -30,13 +30,10 @@ def test_no_story_reports_a_takeover_and_a_forced_promotion_serves_all_old_rows(
     def standby():
         return lab.api("node2").mirror("db").data
 
-    def is_overwritten():
-        return lab.server("node2").run(["test", "-s", "/var/lib/farmd/mirrors/db/receiver/before"]).returncode
-
     def story():
         return must(lab, "node2", "farmctl", "story", "last").splitlines()[0]
 
-    wait("the resync changes the replica", lambda: standby().get("snapshot") and is_overwritten(), seconds=120)
+    wait("the resync changes the replica", lambda: "is kept" in standby()["why"], seconds=120)
     lose_power(lab, "node1")
     wait("the standby is alone", lambda: standby()["has_snapshot"], seconds=60)
     wait("the story tells the outage", lambda: re.search("nobody served .*db|could not take db", story()), seconds=60)

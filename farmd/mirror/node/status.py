@@ -350,15 +350,15 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
     """Say whether a half-synced replica has a snapshot of its last consistent state."""
     if not agent.core.record.is_mixed:
         return ""
+    risk = f". But {agent.snapshot.at_risk}" if agent.snapshot.at_risk and phase is MirrorPhase.TARGET else ""
+    if agent.snapshot.record_if_unchanged is not None:
+        return f"; nothing has changed here yet, so this replica is still consistent{risk}"
     if (kept := agent.snapshot.shown) is not None:
         state = f"of {kept['at']}" if kept["at"] else kept["generation"]
-        risk = f". But {agent.snapshot.at_risk}" if agent.snapshot.at_risk and phase is MirrorPhase.TARGET else ""
         step = "if the primary is lost, `promote --accept stale` here restores that state"
         return (
             f"; this replica's last consistent state ({state}) is kept: {step}. Accepting the mixture deletes it{risk}"
         )
-    if agent.snapshot.record_if_unchanged is not None:
-        return "; nothing has changed here yet, so this replica is still consistent"
     only_one = "; until the resync ends there is only one consistent replica" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 
