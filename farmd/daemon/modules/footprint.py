@@ -29,6 +29,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.footprint import (
     FOREIGN_LISTENER,
+    LINKED_WRITES_NOT_MIRRORED,
     STANDBY_SETTINGS_DIFFER,
     STANDBY_VERSION_DIFFERS,
     WRITES_NOT_MIRRORED,
@@ -296,7 +297,7 @@ async def _linked(mirrored: Sequence[str]) -> list[str]:
     return []
 
 
-def unmirrored(files: Iterable[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str) -> Finding:
+def unmirrored(files: Sequence[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str) -> Finding:
     """The finding for `files`. It names a file itself if its folder is everybody's, or holds a mirrored one.
 
     A `linked` folder is named whole, also if only one folder in it was written so far.
@@ -308,7 +309,8 @@ def unmirrored(files: Iterable[str], mirrored: Sequence[str], linked: Sequence[s
             is_shared = folder in datafolders.SHARED or any(PurePath(one).is_relative_to(folder) for one in mirrored)
             places[file if is_shared else folder] = file
     shown = list(places.items())[:_MOST_SHOWN]
-    return WRITES_NOT_MIRRORED(
+    is_data = any(PurePath(file).is_relative_to(folder) for file in files for folder in linked)
+    return (LINKED_WRITES_NOT_MIRRORED if is_data else WRITES_NOT_MIRRORED)(
         files=[file for _, file in shown],
         options=" ".join(f"--add-directory {shlex.quote(place)}" for place, file in shown if place != file),
         local=[json.dumps(place) for place, _ in shown],

@@ -2,7 +2,7 @@
 """Findings about what an application has on its primary and lacks on its standby."""
 
 from farmd.findings.catalogue.modules import DATA_NOT_MIRRORED
-from farmd.findings.finding import error, refusal, warning
+from farmd.findings.finding import Severity, error, refusal, warning
 
 _LOCAL = "with `farmctl module edit {module}`"
 
@@ -18,6 +18,8 @@ WRITES_NOT_MIRRORED = warning(
     varying=("files",),
     caused_by=(DATA_NOT_MIRRORED,),
 )
+LINKED_WRITES_NOT_MIRRORED = WRITES_NOT_MIRRORED.variant(severity=Severity.ERROR)
+"""The mirrored data lead to these files by a link, as to a tablespace. So they are no stray files."""
 FOREIGN_LISTENER = error(
     "foreign-listener",
     "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",
@@ -41,9 +43,9 @@ STANDBY_VERSION_DIFFERS = warning(
     "Install the update on both servers",
     runbook="update-application",
 )
-LOSES_DATA = (DATA_NOT_MIRRORED, FOREIGN_LISTENER)
+LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, FOREIGN_LISTENER)
 """With one of these errors, a module that moves leaves data behind."""
-STANDBY_LACKS = (*LOSES_DATA, WRITES_NOT_MIRRORED, STANDBY_SETTINGS_DIFFER)
+STANDBY_LACKS = (*LOSES_DATA, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")
 DRAIN_WOULD_LOSE_DATA = refusal(
