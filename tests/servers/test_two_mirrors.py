@@ -84,14 +84,14 @@ def test_an_application_comes_back_after_a_forced_unmount(crossed: Lab, tmp_path
         must(crossed, "node1", "sh", "-c", "umount -f /srv/one 2>&1 | grep busy")
 
 
-_NOTES_ITS_START = "ExecStartPre=sh -c 'systemctl is-active one >>/root/starts; true'\n"
+_NOTES_ITS_START = "ExecStartPre=sh -c 'systemctl is-active one >>/var/tmp/starts; true'\n"
 _FOLLOW = """
-cp -r /etc/farmd/modules/two /root/
-mkdir /root/job
-printf 'mode = "light"\\nservices = ["job"]\\n' >/root/job/module.toml
+cp -r /etc/farmd/modules/two /var/tmp/
+mkdir /var/tmp/job
+printf 'mode = "light"\\nservices = ["job"]\\n' >/var/tmp/job/module.toml
 for name in two job; do
-    printf '\\n[[check]]\\nmodule = "one"\\n' >>/root/$name/module.toml
-    farmctl module add /root/$name --yes
+    printf '\\n[[check]]\\nmodule = "one"\\n' >>/var/tmp/$name/module.toml
+    farmctl module add /var/tmp/$name --yes
 done
 """
 
@@ -136,5 +136,5 @@ def test_a_mirror_and_a_job_follow_the_primary_that_they_check(crossed, tmp_path
         wait_ready()
         lose_power(lab, "node1")
         wait_together("node2")
-    starts = lab.server("node2").path("/root/starts").read_text().split()
+    starts = lab.server("node2").path("/var/tmp/starts").read_text().split()
     assert starts == ["active", "active", "inactive", "active", "active"], "only the job that was apart started alone"
