@@ -34,8 +34,8 @@ SERVICES = (
     OrdinaryService(
         "postfix",
         ("/var/spool/postfix", "/var/lib/postfix", "/var/mail"),
-        # The mail stays in the queue until somebody flushes that.
-        set_up="useradd ann; postconf defer_transports=local smtpd_peername_lookup=no",
+        # The mail stays in the queue until somebody flushes that. postconf would add two settings in a random order.
+        set_up="useradd ann; postconf defer_transports=local; postconf smtpd_peername_lookup=no",
         store=f"echo Subject: $N | curl -sS -m 20 smtp://{VIP} --mail-from a@localhost --mail-rcpt ann@localhost -T -",
         read="postqueue -f; sed -n 's/^Subject: //p' /var/mail/ann",
         is_read_on_server=True,
@@ -67,8 +67,10 @@ SERVICES = (
         "rrdcached",
         ("/var/lib/rrdcached",),
         set_up="echo NETWORK_OPTIONS=-L >>/etc/default/rrdcached",
+        # An update is only in memory, and after a failover the flush succeeds without it. So the client looks.
         store=f"""[ $N != 1 ] || rrdtool create {_RRD} -b {_EPOCH_S} -s 1 DS:n:GAUGE:9:U:U RRA:LAST:0:1:9999
-            rrdtool update {_RRD} $(({_EPOCH_S} + N)):$N; rrdtool flushcached {_RRD}""",
+            rrdtool update {_RRD} $(({_EPOCH_S} + N)):$N; rrdtool flushcached {_RRD}
+            [ $(rrdtool last {_RRD}) = $(({_EPOCH_S} + N)) ]""",
         read=f"rrdtool fetch {_RRD} LAST -s {_EPOCH_S} -e s+999 | awk '/e\\+/ {{ print $2 + 0 }}'",
     ),
 )

@@ -153,6 +153,12 @@ def test_a_power_cut_loses_nothing_that_a_client_has_stored(five, acknowledged, 
     wait_listed(five, "node2", service.unit, "ALONE  Ready", seconds=60)
     host = "node2" if service.is_read_on_server else "client1"
     stored = {str(number) for number in range(1, count + 1)}
-    Farm(five).wait(f"all {count} are read", lambda: stored <= set(shell(five, host, service.read).stdout.split()))
+
+    def is_all_there():
+        missing = stored - set(shell(five, host, service.read).stdout.split())
+        print("missing:", sorted(missing))
+        return not missing
+
+    Farm(five).wait(f"all {count} are read", is_all_there)
     again = shell(five, "client1", f"N={count + 2}; {service.store}")  # The next one may have arrived unconfirmed.
     assert again.returncode == 0, again.stderr
