@@ -68,7 +68,7 @@ def test_status_names_a_typo_in_module_toml_and_a_stopped_module(lab: Lab) -> No
     for node in (other(here), here):
         must(lab, node, "farmctl", "module", "stop", "db")
     for node in (other(here), here):
-        wait_said(lab, node, "NOT HEALTHY: mirror db: nobody serves its module", "module start db` on both servers")
+        wait_said(lab, node, "NOT HEALTHY: service db is stopped on all its nodes", "farmctl module start db`")
         assert "module start db" in lab.server(node).run(["farmctl", "module", "prim", "db"]).stderr
     for node in (here, other(here)):
         must(lab, node, "farmctl", "module", "start", "db")
