@@ -23,7 +23,11 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
     name = module["name"]
     if cause := trial.get("impossible"):
         return f"the standby of {name} cannot be tried: {cause}. `farmctl drill {name}` tests a real switchover"
-    if passed_at := trial.get("passed_at", trial["at"] if trial["good"] else ""):
+    passed_at = trial.get("passed_at", trial["at"] if trial["good"] else "")
+    if failure_of(trial):
+        text = f"the standby of {name} has failed its drill"
+        text += f", and last passed it {when(passed_at)}" if passed_at else ""
+    elif passed_at:
         text = f"the standby of {name} last passed its drill {when(passed_at)}"
     else:
         text = f"the standby of {name} has not passed a drill yet"

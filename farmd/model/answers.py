@@ -244,6 +244,8 @@ class ModuleData(TypedDict):
     peer: NotRequired[str]
     """Of one module of mode mirror: its other node. `first_on` has the data until the mirror has begun."""
     first_on: NotRequired[str]
+    moves_with: NotRequired[list[str]]
+    """The other mirror modules that its switchover would move."""
     trial: NotRequired[TrialData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]

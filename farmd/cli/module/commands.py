@@ -233,8 +233,10 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
         _command(session, module, "swap", "SECOND", wait)
         return
     answer = session.patient(PROMOTION_S).client().order_module(module, "swap")
-    mine = _arrived(here, there, module, wait)
-    session.show(answer, f"{module} runs on {mine['peer']} now. Here {condition(mine)}")
+    moved = {name: _arrived(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
+    where = f"On {session.node}" if session.node else "Here"
+    lines = (f"{name} runs on {one['peer']} now. {where} {condition(one)}" for name, one in moved.items())
+    session.show(answer, "\n".join(lines))
 
 
 def _other_node(session: Session, data: ModuleData) -> Client | None:

@@ -400,6 +400,7 @@ class ModuleManager(Controller):
         await self._completed([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
+            data["moves_with"] = [one for one in self._pairs[name].moving_together() if one != name]
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 

@@ -349,6 +349,12 @@ class PrimaryStandby(Controller, Placement):
         self._shall_leave = True
         self.wake()
 
+    def moving_together(self) -> list[str]:
+        """Return the mirror modules that a switchover of this one would move, in the order of their start."""
+        if followed := self._moves_with():
+            return followed.moving_together()
+        return [one._supervisor.config.name for one in self._with_followers()]
+
     def _with_followers(self) -> Iterator[PrimaryStandby]:
         yield self
         for follower in self._followers:

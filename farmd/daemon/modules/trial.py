@@ -153,6 +153,8 @@ class StandbyTrial(Controller):
             await self._request()
         if self._is_running:
             await self._finish()
+            # The first stamp is slow, and its long rest must not delay the trial after a repair.
+            self._stamps_due_s = min(self._stamps_due_s, time.monotonic() + _SETTLE_S)
         return StepResult(again_s=_POLL_S if self._is_asked else None)
 
     def _is_free(self) -> bool:

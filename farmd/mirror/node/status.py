@@ -355,10 +355,7 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
         return f"; nothing has changed here yet, so this replica is still consistent{risk}"
     if (kept := agent.snapshot.shown) is not None:
         state = f"of {kept['at']}" if kept["at"] else kept["generation"]
-        step = "if the primary is lost, `promote --accept stale` here restores that state"
-        return (
-            f"; this replica's last consistent state ({state}) is kept: {step}. Accepting the mixture deletes it{risk}"
-        )
+        return f"; its last consistent state ({state}) is kept, in case the primary is lost{risk}"
     only_one = "; until the resync ends there is only one consistent replica" if phase is MirrorPhase.TARGET else ""
     return only_one + (f"; {agent.snapshot.lost}" if agent.snapshot.lost else "")
 

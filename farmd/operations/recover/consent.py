@@ -35,6 +35,7 @@ class RecoveryConsent:
         nodes = [node for node in plan.must_be_off if node not in self.off]
         modules = [one.module for one in plan.losses if one not in self._agreed and one.module not in self.accept_loss]
         options = " ".join([*(f"--off {node}" for node in nodes), *(f"--accept-loss {name}" for name in modules)])
+        options += "" if self.yes else " --yes"
         if self.agree is not None:
             if nodes:
                 self.agree(f"Have you made sure that {listed(nodes)} {'are' if nodes[1:] else 'is'} switched off?")

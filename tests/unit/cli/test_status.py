@@ -82,6 +82,8 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
     assert shown(status).endswith("back, 3m12s ago"), "a primary's trial says nothing about its standby"
     status["modules"][0]["state"] = "SECOND"
     assert shown(status).endswith("node1: the standby of db last passed its drill 3m12s ago\n  db started on a clone")
+    status["modules"][0]["trial"]["failure"] = "db lacks a file"
+    assert "has failed its drill, and last passed it 3m12s ago" in shown(status)
     status["modules"][0]["trial"]["automatic"] = False
     assert 'set trial = "auto" with `farmctl module edit db`' in shown(status)
     status["modules"][0]["trial"]["impossible"] = "it has no services"
