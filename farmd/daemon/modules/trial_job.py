@@ -18,7 +18,7 @@ from farmd.modules.supervisor import ModuleSupervisor
 from farmd.sandbox.job import SandboxApplication, SandboxJob, SandboxUnit
 
 _WHOLE_SCRIPT = "trial"
-_QUERY_SCRIPT = "trial_query"
+QUERY_SCRIPT = "trial_query"
 _START_SCRIPTS = ("prestart", "start_both", "start_prim")
 _NEEDS = ("Requires", "BindsTo", "Requisite")
 _DEPENDENCIES = (*_NEEDS, "Wants", "After")
@@ -39,8 +39,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
         return SandboxJob(replace(request, script=(config.scripts / _WHOLE_SCRIPT).read_text(errors="replace")))
     application = await _application(supervisor, reached)
     query = catalogue.trial_script(config.services)
-    if scripts.has(_QUERY_SCRIPT):
-        query = (config.scripts / _QUERY_SCRIPT).read_text(errors="replace")
+    if scripts.has(QUERY_SCRIPT):
+        query = (config.scripts / QUERY_SCRIPT).read_text(errors="replace")
     environment = dict(scripts.environment)
     for _, host, port in application.ports[:1]:
         environment |= {"TRIAL_HOST": host, "TRIAL_PORT": str(port)}

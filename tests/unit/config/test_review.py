@@ -26,7 +26,7 @@ from farmd.config.module.scripts import CALLED
 from farmd.config.module.source import name_of
 from farmd.config.module.values import CheckKind, ModuleCheck
 from farmd.config.safekit.package import load_package
-from farmd.daemon.modules import trial
+from farmd.daemon.modules import trial_job
 from farmd.findings.catalogue.files import CHECK_HOST
 from farmd.modules import standby
 from farmd.modules.machine import TRANSITIONS, ModuleState
@@ -201,7 +201,7 @@ def test_the_scripts_that_count_as_called_are_those_that_the_daemon_calls():
     assert {mode: set(names) - more for mode, names in CALLED.items()} == {
         "farm": of(ModuleState.UP),
         "light": of(ModuleState.ALONE),
-        "mirror": of(ModuleState.PRIM) | {standby.START, standby.STOP, trial.SCRIPT},
+        "mirror": of(ModuleState.PRIM) | {standby.START, standby.STOP, trial_job.SCRIPT, trial_job.QUERY_SCRIPT},
     }
 
 
