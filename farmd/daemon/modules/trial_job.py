@@ -17,7 +17,7 @@ from farmd.modules import catalogue
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.sandbox.job import SandboxApplication, SandboxJob, SandboxUnit
 
-_WHOLE_SCRIPT = "trial"
+WHOLE_SCRIPT = "trial"
 QUERY_SCRIPT = "trial_query"
 _START_SCRIPTS = ("prestart", "start_both", "start_prim")
 _NEEDS = ("Requires", "BindsTo", "Requisite")
@@ -35,8 +35,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     scripts = supervisor.scripts
     assert config.pair is not None
     request = TrialRequest("", config.guard.script_s, scripts.environment, config.pair.user_ids, config.pair.group_ids)
-    if scripts.has(_WHOLE_SCRIPT):
-        return SandboxJob(replace(request, script=(config.scripts / _WHOLE_SCRIPT).read_text(errors="replace")))
+    if scripts.has(WHOLE_SCRIPT):
+        return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
     application = await _application(supervisor, reached)
     query = catalogue.trial_script(config.services)
     if scripts.has(QUERY_SCRIPT):
@@ -49,7 +49,7 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
 
 async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxApplication:
     config = supervisor.config
-    about = {"module": config.name, "script": config.scripts / _WHOLE_SCRIPT}
+    about = {"module": config.name, "script": config.scripts / WHOLE_SCRIPT}
     # The scripts of a SafeKit package start its units.
     names = config.services or [unit for unit in config.units if catalogue.is_database(unit)]
     if not names or not systemd.present():

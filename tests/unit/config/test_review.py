@@ -201,7 +201,7 @@ def test_the_scripts_that_count_as_called_are_those_that_the_daemon_calls():
     assert {mode: set(names) - more for mode, names in CALLED.items()} == {
         "farm": of(ModuleState.UP),
         "light": of(ModuleState.ALONE),
-        "mirror": of(ModuleState.PRIM) | {standby.START, standby.STOP, trial_job.SCRIPT, trial_job.QUERY_SCRIPT},
+        "mirror": of(ModuleState.PRIM) | {standby.START, standby.STOP, trial_job.WHOLE_SCRIPT, trial_job.QUERY_SCRIPT},
     }
 
 
