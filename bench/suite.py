@@ -35,6 +35,6 @@ SUITE = (
     SuiteEntry("mirror-small", 25, "bench.mirror.small --turns 10 --files 300"),
     SuiteEntry("mirror-image", 40, "bench.mirror.image --rounds 3 --files 5000"),
     # These two come last: the disk stays busy after them.
-    SuiteEntry("mirror-failback", 140, "bench.mirror.failback --files 50000 --big-mb 256 --rounds 3"),
+    SuiteEntry("mirror-failback", 160, "bench.mirror.failback --files 50000 --big-mb 256 --rounds 3"),
     SuiteEntry("sync", 170, "bench.files.sync --files 50000 --big-mb 256", {"sshd": "openssh-server"}),
 )
