@@ -43,7 +43,7 @@ async def _no_findings(_: FootprintMonitor) -> StepResult:
     return StepResult()
 
 
-async def _nothing(*_: object) -> None:
+async def _nothing(*_: object, **__: object) -> None:
     pass
 
 
@@ -100,5 +100,6 @@ def surroundings(rng: random.Random) -> list[Patch]:
         (FootprintMonitor, "step", _no_findings),
         (PairReadiness, "run", _nothing),
         (PairReadiness, "_check", _nothing),
+        (PairReadiness, "_check_as_primary", _nothing),
         (firewall, "refusal", _nothing),
     ]
