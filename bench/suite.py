@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about half an hour on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 40 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ class SuiteEntry:
 _KEEPALIVED = {"keepalived": "keepalived"}
 SUITE = (
     SuiteEntry("takeover", 120, "bench.failover.takeover --kills 12 --timing default"),
-    SuiteEntry("notice", 210, "bench.failover.notice --rounds 2", _KEEPALIVED),
-    SuiteEntry("fastest", 170, "bench.failover.fastest --adverts-ms 10 20", _KEEPALIVED),
-    SuiteEntry("connections", 60, "bench.failover.connections --connections 1700 --rounds 1"),
-    SuiteEntry("balancers", 420, "bench.balancers"),
+    SuiteEntry("notice", 220, "bench.failover.notice --rounds 2", _KEEPALIVED),
+    SuiteEntry("fastest", 210, "bench.failover.fastest --adverts-ms 10 20", _KEEPALIVED),
+    SuiteEntry("connections", 45, "bench.failover.connections --connections 1700 --rounds 1"),
+    SuiteEntry("balancers", 400, "bench.balancers"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
     SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
-    SuiteEntry("filter", 30, "bench.packets.filter --rounds 20"),
-    SuiteEntry("upload", 60, "bench.packets.upload --rounds 11"),
-    SuiteEntry("database-failover", 330, "bench.failover.database"),
+    SuiteEntry("filter", 70, "bench.packets.filter --rounds 20"),
+    SuiteEntry("upload", 140, "bench.packets.upload --rounds 40"),
+    SuiteEntry("database-failover", 270, "bench.failover.database"),
     SuiteEntry("mirror-pgbench", 130, "bench.mirror.write --only pgbench"),
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
-    SuiteEntry("mirror-small", 25, "bench.mirror.small --turns 10 --files 300"),
-    SuiteEntry("mirror-image", 40, "bench.mirror.image --rounds 3 --files 5000"),
+    SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
+    SuiteEntry("mirror-image", 65, "bench.mirror.image --rounds 3 --files 5000"),
     # These two come last: the disk stays busy after them.
     SuiteEntry("mirror-failback", 160, "bench.mirror.failback --files 50000 --big-mb 256 --rounds 3"),
-    SuiteEntry("sync", 170, "bench.files.sync --files 50000 --big-mb 256", {"sshd": "openssh-server"}),
+    SuiteEntry("sync", 270, "bench.files.sync --files 50000 --big-mb 256", {"sshd": "openssh-server"}),
 )

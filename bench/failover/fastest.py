@@ -13,6 +13,7 @@ from __future__ import annotations
 import argparse
 import os
 import random
+import statistics
 import sys
 import time
 from contextlib import suppress
@@ -32,7 +33,10 @@ from farmd.lab.probe import Prober
 
 TIMING = "fastest"
 GOAL_MS, GOAL_PERCENT = 70, 5
-_REST_S = 10.0
+_SETTLE_S = 20.0
+"""A farmd that has just started still examines its host, and its engine is not at rest yet."""
+_SAMPLE_S = 4.0
+_SAMPLES = 5
 
 
 def main() -> int:
@@ -46,7 +50,7 @@ def main() -> int:
     try:
         lab.up()
         Farm(lab).wait_serving([host.name for host in lab.plan.serving], seconds=60)
-        time.sleep(_REST_S / 2)  # A farmd that has just started still examines its host.
+        time.sleep(_SETTLE_S)
         percent = cpu_percent(lab.plan)
         peers = {f"{ms}": _keepalived(lab, ms, arguments.kills) for ms in arguments.adverts_ms}
     finally:
@@ -63,9 +67,13 @@ def main() -> int:
 
 
 def cpu_percent(plan: LabPlan) -> float:
-    """Of one core, on the busiest node."""
+    """Of one core, on the busiest node: the median of several samples."""
+    return statistics.median(_sample_percent(plan) for _ in range(_SAMPLES))
+
+
+def _sample_percent(plan: LabPlan) -> float:
     began_ns, before = time.monotonic_ns(), [_ran_ns(host.namespace) for host in plan.serving]
-    time.sleep(_REST_S)
+    time.sleep(_SAMPLE_S)
     after = [_ran_ns(host.namespace) for host in plan.serving]
     ran_ns = max(sum(ns - old.get(task, 0) for task, ns in new.items()) for old, new in zip(before, after, strict=True))
     return round(100 * ran_ns / (time.monotonic_ns() - began_ns), 1)
