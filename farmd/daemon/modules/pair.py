@@ -10,19 +10,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from farmd.base.errors import DaemonUnreachable, FarmError, Refused, reason_and_file
+from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.base.net.codec import to_json
-from farmd.base.phrases import counted, listed
+from farmd.base.phrases import counted
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
 from farmd.compat.sentences import is_about_image
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
-from farmd.daemon.mirrors.status import disk_advice
-from farmd.daemon.modules.boot import disable_once
 from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.layout import MirrorChange
+from farmd.daemon.modules.mirror_starter import MIRROR_STARTS, MirrorStarter
 from farmd.daemon.modules.pair_clients import PairClients
 from farmd.daemon.modules.plan import undecided
 from farmd.daemon.modules.readiness import PairReadiness
@@ -50,7 +49,6 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.directories import IMAGE_NOT_FILLED, NO_ROOM_TO_COPY
 from farmd.findings.catalogue.footprint import STANDBY_LACKS_FILES
-from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.module_commands import (
     MIRROR_UNREACHABLE,
     SWITCHOVER_NOT_IN_SYNC,
@@ -96,12 +94,7 @@ _RETRY_ALONE_S = 10.0
 _ASK_S = 1.5
 """A question to the other node's farmd ends after this long: a takeover may be due."""
 _MANUAL = '{peer} was primary last, and the module has takeover = "manual"'
-_START_AGAIN_S = 2.0
-"""Seconds between two attempts."""
 _UPDATED = WaitReason("its package is being updated")
-_STARTS = WaitReason("its mirror is still starting")
-_FAILS = "its mirror does not start"
-"""Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
 _OPTIONS = {
     MirrorVerb.PROMOTE: VerbOptions(by_itself=True),
     # The application has ended: another process with open files there must not keep the module from serving.
@@ -550,7 +543,7 @@ class PrimaryStandby(Controller, Placement):
         self._is_restoring = bool(status.get("restoring"))
         if await self.change.tend(status):
             self.wake()
-            return ReplicaSeen(ReplicaRole.AWAY, wait_reason=_STARTS)
+            return ReplicaSeen(ReplicaRole.AWAY, wait_reason=MIRROR_STARTS)
         if status["role"] == "stopped":
             if not self._supervisor.machine.runs:  # Else the application has lost its files, and must end first.
                 await self._starter.start()
@@ -601,70 +594,3 @@ class PrimaryStandby(Controller, Placement):
             return WaitReason(why, give_up if is_of_image else "")
         self._supervisor.first_mark.unlink(missing_ok=True)
         return WaitReason("its files here become the initial data")
-
-
-class MirrorStarter:
-    """Starts one module's mirror, even if somebody has stopped the mirror: the module cannot run without it."""
-
-    def __init__(
-        self,
-        mirror: MirrorConfig,
-        mirrors: Mirrors,
-        supervisor: ModuleSupervisor,
-        checkpoint: ApplicationCheckpoint,
-        change: MirrorChange,
-        emit: EmitWithCause,
-    ) -> None:
-        self.wait_reason = _STARTS
-        """What the module waits for while its mirror does not run."""
-        self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
-        self._checkpoint, self._emit_about = checkpoint, emit
-        self._change = change
-        self._due_s = 0.0
-
-    def explains(self) -> bool:
-        """Whether the module's status says now why the mirror does not start."""
-        return self.wait_reason is not _STARTS and self._supervisor.waits_for == self.wait_reason
-
-    async def start(self) -> None:
-        """Make an attempt, if one is due."""
-        if time.monotonic() < self._due_s:
-            return
-        self._due_s = time.monotonic() + _START_AGAIN_S
-        try:
-            await self._change.before_creation()
-            # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
-            await self._mirrors.ensure(self._mirror)
-            await self._disable_services()
-            await self._checkpoint.write()
-            await self._supervisor.stop_strays()
-            await self._mirrors.keep_running(self._mirror)
-        except (FarmError, OSError) as error:
-            reason = self._reason(error)
-            before, self.wait_reason = (
-                self.wait_reason,
-                WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
-            )
-            if self.wait_reason != before:
-                self._emit_about(ModuleEventType.FAILED, f"waits, because {_FAILS}: {reason}", _FAILS)
-        else:
-            self.wait_reason = _STARTS
-
-    async def _disable_services(self) -> None:
-        try:
-            if units := await disable_once(self._supervisor.config.services, self._mirrors.folder(self._mirror.name)):
-                self._emit_about("module.disabled", f"has disabled {listed(units)}: only farmd starts the application")
-        except (FarmError, OSError) as error:  # A start at boot then fails, and does no other harm.
-            self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
-
-    def _reason(self, error: FarmError | OSError) -> str:
-        """What is wrong, and what helps."""
-        if isinstance(error, OSError):
-            cause, step = reason_and_file(error), ""
-        elif START_FAILED.matches(error):
-            cause, step = error.values["said"], error.next_step
-        elif error.subject == f"mirror {self._mirror.name}":
-            cause, step = error.cause, error.next_step
-        else:
-            cause, step = f"{error.subject}: {error.cause}", error.next_step
-        return ". ".join(filter(None, (cause, disk_advice(error) or step)))

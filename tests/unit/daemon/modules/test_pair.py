@@ -22,7 +22,8 @@ from farmd.config.module.values import ModuleRule
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.modules import routes
 from farmd.daemon.modules.manager import ModuleManager
-from farmd.daemon.modules.pair import MirrorStarter, PrimaryStandby
+from farmd.daemon.modules.mirror_starter import MirrorStarter
+from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
 from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
 from farmd.daemon.modules.shares import owner_weights

@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Creates and starts the mirror of a module, and says why that fails."""
+
+from __future__ import annotations
+
+import time
+
+from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.phrases import listed
+from farmd.config.mirror.reader import MirrorConfig
+from farmd.daemon.mirrors.manager import Mirrors
+from farmd.daemon.mirrors.status import disk_advice
+from farmd.daemon.modules.boot import disable_once
+from farmd.daemon.modules.layout import MirrorChange
+from farmd.daemon.modules.services import ApplicationCheckpoint
+from farmd.findings.catalogue.host import START_FAILED
+from farmd.model.events import ModuleEventType
+from farmd.modules.machine import WaitReason
+from farmd.modules.outside import EmitWithCause
+from farmd.modules.supervisor import ModuleSupervisor
+
+_START_AGAIN_S = 2.0
+"""Seconds between two attempts."""
+MIRROR_STARTS = WaitReason("its mirror is still starting")
+_FAILS = "its mirror does not start"
+"""Keep this short: headlines, tables and stories repeat it. The reason goes into the advice, and into an event."""
+
+
+class MirrorStarter:
+    """Starts one module's mirror, even if somebody has stopped the mirror: the module cannot run without it."""
+
+    def __init__(
+        self,
+        mirror: MirrorConfig,
+        mirrors: Mirrors,
+        supervisor: ModuleSupervisor,
+        checkpoint: ApplicationCheckpoint,
+        change: MirrorChange,
+        emit: EmitWithCause,
+    ) -> None:
+        self.wait_reason = MIRROR_STARTS
+        """What the module waits for while its mirror does not run."""
+        self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
+        self._checkpoint, self._emit_about = checkpoint, emit
+        self._change = change
+        self._due_s = 0.0
+
+    def explains(self) -> bool:
+        """Whether the module's status says now why the mirror does not start."""
+        return self.wait_reason is not MIRROR_STARTS and self._supervisor.waits_for == self.wait_reason
+
+    async def start(self) -> None:
+        """Make an attempt, if one is due."""
+        if time.monotonic() < self._due_s:
+            return
+        self._due_s = time.monotonic() + _START_AGAIN_S
+        try:
+            await self._change.before_creation()
+            # Create the mirror before `stop_strays`: if creating it fails, the application serves on.
+            await self._mirrors.ensure(self._mirror)
+            await self._disable_services()
+            await self._checkpoint.write()
+            await self._supervisor.stop_strays()
+            await self._mirrors.keep_running(self._mirror)
+        except (FarmError, OSError) as error:
+            reason = self._reason(error)
+            before, self.wait_reason = (
+                self.wait_reason,
+                WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
+            )
+            if self.wait_reason != before:
+                self._emit_about(ModuleEventType.FAILED, f"waits, because {_FAILS}: {reason}", _FAILS)
+        else:
+            self.wait_reason = MIRROR_STARTS
+
+    async def _disable_services(self) -> None:
+        try:
+            if units := await disable_once(self._supervisor.config.services, self._mirrors.folder(self._mirror.name)):
+                self._emit_about("module.disabled", f"has disabled {listed(units)}: only farmd starts the application")
+        except (FarmError, OSError) as error:  # A start at boot then fails, and does no other harm.
+            self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
+
+    def _reason(self, error: FarmError | OSError) -> str:
+        """What is wrong, and what helps."""
+        if isinstance(error, OSError):
+            cause, step = reason_and_file(error), ""
+        elif START_FAILED.matches(error):
+            cause, step = error.values["said"], error.next_step
+        elif error.subject == f"mirror {self._mirror.name}":
+            cause, step = error.cause, error.next_step
+        else:
+            cause, step = f"{error.subject}: {error.cause}", error.next_step
+        return ". ".join(filter(None, (cause, disk_advice(error) or step)))
