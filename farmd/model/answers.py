@@ -246,6 +246,8 @@ class ModuleData(TypedDict):
     first_on: NotRequired[str]
     moves_with: NotRequired[list[str]]
     """The other mirror modules that its switchover would move."""
+    single_followers: NotRequired[list[str]]
+    """The single-instance modules that would follow them."""
     trial: NotRequired[TrialData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]

@@ -125,8 +125,7 @@ def test_a_mirror_and_a_job_follow_the_primary_that_they_check(crossed, tmp_path
         for name, (old, new) in {"one": PAIR, "two": PAIR[::-1]}.items():
             wait_ready()
             must(lab, old, "farmctl", "switchover", name)
-            must(lab, new, "sh", "-ec", "systemctl is-active one; systemctl is-active two")
-            wait_together(new)
+            must(lab, new, "sh", "-ec", "for name in one two job; do systemctl is-active $name; done")
 
         must(lab, "node1", "farmctl", "module", "stop", "job")
         apart = "module job runs on this node, but one, which it follows, runs on node1"

@@ -235,8 +235,23 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
     answer = session.patient(PROMOTION_S).client().order_module(module, "swap")
     moved = {name: _arrived(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
     where = f"On {session.node}" if session.node else "Here"
-    lines = (f"{name} runs on {one['peer']} now. {where} {condition(one)}" for name, one in moved.items())
+    lines = [f"{name} runs on {one['peer']} now. {where} {condition(one)}" for name, one in moved.items()]
+    for name in mine.get("single_followers", ()):
+        _await_follower(here, there, name, mine["peer"], wait)
+        lines.append(f"{name} has followed it")
     session.show(answer, "\n".join(lines))
+
+
+def _await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:
+    """Wait until the peer serves a single-instance module. Raises FarmError."""
+    if not wait_until(lambda: there.module(module).data["serving"], wait_s):
+        raise SWITCHOVER_NOT_HEALTHY.error(
+            module=module,
+            peer=peer,
+            within_s=wait_s,
+            on_peer=f"there {condition(there.module(module).data)}",
+            here=condition(here.module(module).data),
+        )
 
 
 def _other_node(session: Session, data: ModuleData) -> Client | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 
 from farmd.base.clock import boot_ns
@@ -114,6 +115,11 @@ class SingleInstance(Controller, Placement):
         """Keep this module on the primary of the module `name`. `followed` is None if that is for other nodes."""
         self.colocation = Colocation(self._supervisor.config.name, name)
         self._followed = followed
+
+    def would_follow(self, modules: Sequence[str], node: str) -> bool:
+        """Return whether this module runs here, and would follow one of `modules` to `node`."""
+        follows = self.colocation is not None and self.colocation.followed in modules
+        return follows and self.can_move and node in map(self._names.get, self._seen.able)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state on this node, as people know it."""

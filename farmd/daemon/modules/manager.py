@@ -400,7 +400,13 @@ class ModuleManager(Controller):
         await self._completed([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
-            data["moves_with"] = [one for one in self._pairs[name].moving_together() if one != name]
+            moving = self._pairs[name].moving_together()
+            data["moves_with"] = [one for one in moving if one != name]
+            data["single_followers"] = [
+                one.config.name
+                for one in self._supervisors.values()
+                if isinstance(one.placement, SingleInstance) and one.placement.would_follow(moving, data["peer"])
+            ]
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 
