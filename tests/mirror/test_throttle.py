@@ -52,6 +52,7 @@ def test_slow_writes_throttle_a_failback_and_a_verify(tmp_path: Path) -> None:
         begin_failback(nodes, lasting_s=10)
         with writing(one):
             one.wait("throttling the failback", is_throttled)
+        one.wait("showing progress", lambda status: status["resync"].get("bytes_sent", 0) > 0)
         one.ctl("resync", "--limit", "0")
         assert one.wait_in_sync()["last_resync"]["plan"] == "log"
         equal(nodes, one)

@@ -154,8 +154,9 @@ def bar(data: dict[str, Any]) -> str:
     if work is None:
         return data["why"] or ""
     share = work.get("share", 0.0)
-    if "phase" not in work:  # A resync from the activity log has no counters.
-        return f"{work['what']}: under way for {duration(work['seconds'])}"
+    if "phase" not in work:  # A resync from the activity log does not know how much it will send.
+        sent = f", {in_bytes(work['bytes_sent'])} sent" if "bytes_sent" in work else ""
+        return f"{work['what']}: under way for {duration(work['seconds'])}{sent}"
     if not share:
         return f"{work['what']}: {work['phase']}, {counted(work.get('names', 0), 'name')}"
     filled = "#" * round(_WIDTH * share)

@@ -106,7 +106,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "peer": _peer(agent, connected=status.connected),
         **_stream(stats),
         "dirty": _dirty(stats, status.record.history) if is_primary and not in_sync else None,
-        "resync": _resync(agent),
+        "resync": _resync(agent, stats),
         "resync_halted": status.resync_halted,
         "resync_lacks_room": agent.resync.failures_for_room >= _TRIES_FOR_ROOM,
         "pace": agent.throttle.shown(),
@@ -375,7 +375,7 @@ def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
     }
 
 
-def _resync(agent: Agent) -> dict[str, Any] | None:
+def _resync(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None:
     work, progress = agent.resync.running, agent.resync.progress() or agent.secondary.progress
     if work is None and progress is None:
         return None
@@ -383,6 +383,8 @@ def _resync(agent: Agent) -> dict[str, Any] | None:
     answer: dict[str, Any] = {"what": work.what if work else "receiving", "seconds": round(seconds, 1)}
     if work:
         answer |= {"passes": work.passes, "bytes_moved_before": work.bytes_moved}
+    if "resync_bytes_sent" in stats:
+        answer["bytes_sent"] = stats["resync_bytes_sent"]
     in_pass = time.monotonic() - work.pass_began if work else 0.0
     return answer | (_progress(progress, in_pass) if progress else {})
 

@@ -133,6 +133,8 @@ class RateController:
             rise = RISE_FAR_BELOW if times - 1 < FAR_BELOW * (self.pace.slowdown - 1) else RISE
             rate, why = self.rate_bytes_s * rise, "writes are within the allowed slowdown"
         rate = _within(self.pace, rate)
+        if rate == self.pace.ceiling_bytes_s:
+            why = "that is the limit that you have set"
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
         return RateController(self.pace, rate, changes, syncs, low, to_ignore, why)
 

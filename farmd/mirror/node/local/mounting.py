@@ -106,7 +106,8 @@ class Mounting:
             case calls.ForgetSynced():
                 self._log_manager.may_forget(command.number)
             case calls.GetStats():
-                return command.reply(asdict(self._fs.stats()) | self._log_manager.counts())
+                sent = {} if (link := self._link) is None else {"resync_bytes_sent": link.bytes_sent}
+                return command.reply(asdict(self._fs.stats()) | self._log_manager.counts() | sent)
             case calls.ChangeLog():
                 return command.reply(self._change_log(command))
             case calls.SendResync() as resync:

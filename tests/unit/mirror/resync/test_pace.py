@@ -44,6 +44,7 @@ def test_a_resync_that_nobody_notices_goes_up_to_its_ceiling() -> None:
         controller = controller.sampled(1.05e6, 2.1e6)
 
     assert controller.rate_bytes_s == 200 * MIB
+    assert "the limit that you have set" in controller.sampled(None, None).why
 
 
 @pytest.mark.parametrize("slow", [(3e6, 2e6), (1e6, 9e6), (3e6, None), (None, 9e6)])
