@@ -180,7 +180,7 @@ def test_a_secondary_tells_that_it_has_no_primary_unless_it_takes_over() -> None
         two.wait("told of it", lambda _: two.api().events().data["events"][-1]["type"] == "mirror.no-primary")
         for node, news in (
             (one, "(10.93.0.2) has stopped being primary"),
-            (two, "(10.93.0.1) was primary, and is lost"),
+            (two, "(10.93.0.1) was primary, and cannot be reached"),
         ):
             events = node.api().events().data["events"]
             assert [news in event["text"] for event in events if event["type"] == "mirror.no-primary"] == [True]

@@ -126,7 +126,7 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
         process.wait()
         assert place.exists()
         told = result(nodes.two, tidy(nodes.two))
-        assert (told["good"], told["said"]) == (False, "the trial: it was interrupted")
+        assert (told["good"], told["said"]) == (False, "the drill: it was interrupted")
 
         told = result(nodes.two, want(nodes.two, "no first line with #!"))
         assert re.fullmatch(r"the sandbox cannot run the script: /run/farmd/trial: Exec format error", told["said"])

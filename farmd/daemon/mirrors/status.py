@@ -121,6 +121,8 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     if status["in_sync"]:
         return None
     if not status["serving"]:
+        if has_module and promotion_advice(status) == PromotionAdvice.PLAIN:
+            why = "nobody is primary"  # The module promotes a node, or says why it waits.
         return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and bool(promotion_advice(status)))
     return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
 

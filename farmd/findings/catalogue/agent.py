@@ -186,7 +186,7 @@ CLONE_TOO_BUSY = CLONE_NOT_IN_SYNC.variant(
     remedy="Choose a time with fewer writes, or keep the directory and the folder above it on one XFS or Btrfs",
 )
 STANDBY_TEST_INTERRUPTED = refusal(
-    "standby-test-aborted", "the trial", "it was interrupted", "Try again", runbook="test-failover", raises=FarmError
+    "standby-test-aborted", "the drill", "it was interrupted", "Try again", runbook="test-failover", raises=FarmError
 )
 STANDBY_TEST_ABORTED = STANDBY_TEST_INTERRUPTED.variant(text="{cause}", raises=KernelError)
 SANDBOX_FAILED = STANDBY_TEST_ABORTED.variant(

@@ -262,7 +262,7 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
         room = room_bytes(clone)  # Even a clone that shares blocks needs room for what the trial writes.
         if room < needed[device]:
             size = needed[device] / 1e9
-            cause = f"the trial's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
+            cause = f"the drill's clone of the data needs {size:.1f} GB here, and only {room / 1e9:.1f} GB can be used"
             step = (
                 "Make room, or keep the directory and the folder above it on one XFS or Btrfs, "
                 "where a clone needs almost no space"

@@ -42,7 +42,7 @@ class PrimaryMonitor:
 
     def _report_loss(self, session: int) -> None:
         if self._agent.peer.session == session:  # The peer has not connected again.
-            self._report("was primary, and is lost: if it is down,")
+            self._report("was primary, and cannot be reached: if it is down,")
 
     def _report(self, news: str) -> None:
         self._news = news if self._had_primary else ""

@@ -60,6 +60,7 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     assert "`farmctl promote m`" in problem["next_step"]
     (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
     assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
+    assert "promote" not in problem["text"]
     (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this replica"})
     assert "promote" not in problem["next_step"]
 
