@@ -296,6 +296,9 @@ static void watch_peer(struct mirror *fs)
 		fs->stats.held_at_ns = now;
 	if (fs->state != MIRROR_PAIRED)
 		return;
+	// Behind a firewall that drops only our packets, the peer still says that it is alive. Its disk is not at
+	// fault.
+	is_quiet = is_quiet || (is_slow && transport_retransmits(&fs->transport));
 	if (silent > limit || (stalled > stall_limit && is_quiet))
 		drop_peer(fs, ETIMEDOUT, full ? full : "the peer did not answer in time");
 	else if (busy > PATIENCE * limit || stalled > stall_limit)

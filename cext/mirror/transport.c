@@ -69,6 +69,14 @@ int transport_wait(struct transport *transport, short events, int timeout_ms)
 	return ready;
 }
 
+int transport_retransmits(const struct transport *transport)
+{
+	struct tcp_info info;
+	socklen_t size = sizeof(info);
+
+	return !getsockopt(transport->fd, IPPROTO_TCP, TCP_INFO, &info, &size) && info.tcpi_retransmits;
+}
+
 void transport_shutdown(struct transport *transport)
 {
 	shutdown(transport->fd, SHUT_RDWR);

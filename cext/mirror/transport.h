@@ -27,6 +27,8 @@ ssize_t transport_receive(struct transport *transport, void *buffer, size_t size
 // Waits until the connection is ready for `events`: POLLIN or POLLOUT. Returns 1 then, 0 after `timeout_ms` or a
 // signal, or -errno.
 int transport_wait(struct transport *transport, short events, int timeout_ms);
+// Whether TCP repeats a segment that the peer's kernel has not acknowledged in time.
+int transport_retransmits(const struct transport *transport);
 void transport_shutdown(struct transport *transport);
 
 // Whether transport_send() has accepted bytes that it has not yet written to the socket. Its next call sends them, even

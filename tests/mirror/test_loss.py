@@ -7,6 +7,7 @@ import errno
 import os
 import select
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -26,6 +27,7 @@ from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
+IP_MINTTL = 21
 
 
 @pytest.fixture(name="pair")
@@ -129,6 +131,21 @@ def test_a_peer_that_stalls_is_lost_after_its_time() -> None:
         pair.primary.do("go-alone")
         writer.join(30)
         assert writer.error is None
+
+
+def test_packets_lost_on_the_way_to_the_peer_are_not_blamed_on_its_disk():
+    ours, theirs = connected()
+    with Pair(peer_ms=10_000) as pair, theirs.dup() as deaf:
+        pair.join(ends=(ours, theirs))
+        pair.primary.do("limit-stall", stall_ms=2000)
+        # Segments from loopback have a TTL of 64, so the kernel drops them all.
+        deaf.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
+        writer = Writer(pair.mount / "file")
+        writer.start()
+        texts = [pair.primary.wait_for(event)["text"] for event in ("slow", "lost")]
+        pair.primary.do("go-alone")
+        writer.join(30)
+    assert all("not answer" in text for text in texts), texts
 
 
 def test_a_peer_whose_disk_is_slow_holds_changes_up_and_is_not_lost(tmp_path: Path) -> None:
