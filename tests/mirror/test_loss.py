@@ -12,13 +12,15 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountSettings
+from farmd.mirror.datapath.kernel_mounts import abort
 from tests.checksum.rig import disk
 from tests.mirror.support.certificates import make_credentials
 from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, connected, stop
@@ -115,6 +117,34 @@ def test_a_node_that_refuses_changes_does_so_for_good() -> None:
         pair.primary.do("refuse")
         with pytest.raises(OSError, match="Input/output error"):
             (pair.mount / "file").touch()
+
+
+def test_a_data_path_that_is_killed_while_it_mounts_ends():
+    pair = Pair()
+    pid = pair.primary.process.pid
+    for folder in (pair.backing / "data", pair.base / "data"):
+        folder.mkdir()
+    journal_file.clear(pair.journal, MIRROR)
+
+    def waits_for_fuse():
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        return any(Path(f"/proc/{one}/wchan").read_text() == "request_wait_answer" for one in (pid, *children))
+
+    # Each lookup then takes long enough to be hit.
+    delay = f"strace -qqf -o /dev/null -p {pid} -e trace=name_to_handle_at -e inject=name_to_handle_at:delay_enter=3s"
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        stack.push(pair)
+        stack.callback(abort, pair.mount)
+        tracer = stack.enter_context(subprocess.Popen(delay.split()))
+        stack.callback(tracer.kill)
+        until("traced", lambda: f"TracerPid:\t{tracer.pid}" in Path(f"/proc/{pid}/status").read_text())
+        mounting = pool.submit(pair.start, binds=[["data", str(pair.base / "data")]])
+        until("a lookup waits", waits_for_fuse)
+        time.sleep(0.5)  # The kernel would withdraw a request that no thread has read yet.
+        os.kill(pid, signal.SIGKILL)
+        tracer.kill()
+        with pytest.raises(EngineError, match="is gone"):
+            mounting.result(timeout=10)
 
 
 def test_a_peer_that_stalls_is_lost_after_its_time() -> None:

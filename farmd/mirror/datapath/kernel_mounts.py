@@ -17,6 +17,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import subprocess
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -55,6 +56,7 @@ class BindMounts:
         done: list[Path] = []
         for path, source in self._sources.items():
             try:
+                _look_up_from_outside(source)
                 bind(source, path)
             except OSError as error:
                 for each in done:
@@ -86,6 +88,15 @@ class BindMounts:
         """Unmount all directories at once. Open files there stay usable until the data path ends."""
         for path in self._sources:
             unmount_fuse(path)
+
+
+def _look_up_from_outside(path: Path) -> None:
+    """Have another process bring `path` into the kernel's cache. Raises OSError.
+
+    A process that is killed while it waits for its own FUSE mount never ends: the threads that would answer are gone,
+    and the waiting thread keeps the connection open.
+    """
+    subprocess.run(["/usr/bin/test", "-e", path], check=False)
 
 
 def unmount_fuse(directory: Path) -> None:
