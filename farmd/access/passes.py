@@ -7,7 +7,7 @@ Pure. The text is `CLAIMS.SEAL`, both in base64url; CLAIMS is a JSON list. There
   it holds. An eavesdropper can at most repeat that request within the hour.
 - a *session* of a person: [name, began, seen]. It ends after half an hour without use, and after twelve hours at most
   (for the role `monitor`: only after 30 days). It also ends when the password changes or the account is removed,
-  because the password's hash is part of the seal.
+  because the password's hash is part of the seal, and when the cluster drops the key with which it began.
 - a *ticket*: continues a session at another server's console. It is good for two minutes, and only from the address of
   the browser that got it. So a thief cannot use it, and an attacker cannot sign a victim in with the attacker's ticket.
 
@@ -20,7 +20,7 @@ import base64
 import hashlib
 import hmac
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from farmd.access.accounts import Account, Accounts
@@ -51,6 +51,9 @@ class LoginSession:
     name: str
     began_s: int
     seen_s: int
+    key_id: int | None = field(default=None, compare=False)
+    """The key that has sealed it; None for a new session. Renewals and tickets keep that key: otherwise a session
+    that was forged with a stolen key would survive a change of keys by being used during it."""
 
 
 def digest(method: str, target: str, body: bytes) -> str:
@@ -65,10 +68,10 @@ def issue(ring: KeyRing, caller: Caller, now_s: float, request: str) -> str:
 
 def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
     """Whose pass it is, and the digest of its request. NotPermitted if it is none of this cluster's, or too old."""
-    claims = _opened(ring, "pass", text)
-    if claims is None:
+    opened = _opened(ring, "pass", text)
+    if opened is None:
         raise PASS_OF_OTHER_KEY.error()
-    name, role, at_s, request = claims
+    _, (name, role, at_s, request) = opened
     if abs(now_s - at_s) > VALID_S:
         raise PASS_EXPIRED.error(age_h=abs(now_s - at_s) / 3600)
     return Caller(name, AccessRole(role)), request
@@ -77,7 +80,8 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
 def session_text(ring: KeyRing, account: Account, session: LoginSession, address: str = "") -> str:
     """The sealed text of a session; with an `address`, that of a ticket for this address."""
     claims = [session.name, session.began_s, session.seen_s]
-    return _sealed(ring.keys[ring.active], _kind(account, address), claims)
+    key_id = ring.active if session.key_id is None else session.key_id
+    return _sealed(ring.keys[key_id], _kind(account, address), claims)
 
 
 def read_session(
@@ -85,10 +89,11 @@ def read_session(
 ) -> tuple[Account, LoginSession]:
     """Whose session or ticket it is. NotPermitted if it has ended."""
     account = accounts.get(_name(text))
-    claims = None if account is None else _opened(ring, _kind(account, address), text)
-    if account is None or claims is None or not account.is_there:
+    opened = None if account is None else _opened(ring, _kind(account, address), text)
+    if account is None or opened is None or not account.is_there:
         raise SESSION_INVALID.error()
-    session = LoginSession(*claims)
+    key_id, (name, began_s, seen_s) = opened
+    session = LoginSession(name, began_s, seen_s, key_id)
     if address and abs(now_s - session.seen_s) > TICKET_S:
         raise TICKET_EXPIRED.error()
     watches = account.role is AccessRole.MONITOR
@@ -108,17 +113,17 @@ def _sealed(key: bytes, kind: str, claims: list[Any]) -> str:
     return f"{base64.urlsafe_b64encode(data).decode()}.{base64.urlsafe_b64encode(_seal(key, kind, data)).decode()}"
 
 
-def _opened(ring: KeyRing, kind: str, text: str) -> list[Any] | None:
-    """The claims, if one of our keys has sealed them for this kind."""
+def _opened(ring: KeyRing, kind: str, text: str) -> tuple[int, list[Any]] | None:
+    """The key's id and the claims, if one of our keys has sealed them for this kind."""
     first, _, second = text.partition(".")
     try:
         data, seal = base64.urlsafe_b64decode(first), base64.urlsafe_b64decode(second)
     except ValueError:
         return None
-    if not any(hmac.compare_digest(_seal(key, kind, data), seal) for key in ring.keys.values()):
-        return None
-    claims: list[Any] = json.loads(data)
-    return claims
+    for key_id, key in ring.keys.items():
+        if hmac.compare_digest(_seal(key, kind, data), seal):
+            return key_id, json.loads(data)
+    return None
 
 
 def _name(text: str) -> str:

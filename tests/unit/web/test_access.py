@@ -22,6 +22,7 @@ from farmd.access.accounts import Account
 from farmd.access.authenticator import Authenticator
 from farmd.access.passes import LoginSession
 from farmd.access.tries import FREE, WAIT_S, LoginTries
+from farmd.base.errors import NotPermitted
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.base.places import NAMED, NAMED_KEY
@@ -116,6 +117,27 @@ def test_a_session_ends_when_idle_after_a_day_and_with_another_password() -> Non
         with raises_kind(why.kind) as caught:
             passes.read_session(RING, who, shown, now_s)
         assert caught.value.values == why.values
+
+
+def test_new_keys_end_a_session_even_if_it_is_used_during_the_change():
+    ops = account("ops", AccessRole.ADMIN)
+
+    def node_with(keys, active):
+        node = Authenticator(replace(RING, keys=keys, active=active))
+        node.accounts = {"ops": ops}
+        return node
+
+    new = {2: KeyRing.new().keys[1]}
+    _, session = node_with(RING.keys, 1).let_in("ops")
+    during = node_with(RING.keys | new, 2)
+    _, moved = during.admitted(during.ticket(session, "192.0.2.7"), "192.0.2.7")
+    after = node_with(new, 2)
+
+    for text in (during.renewed(session), moved):
+        assert during.session(text)[0].name == "ops"
+        with pytest.raises(NotPermitted, match="not valid any more"):
+            after.session(text)
+    assert after.session(during.let_in("ops")[1])[0].name == "ops"
 
 
 def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> None:
