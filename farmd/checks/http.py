@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,7 +14,7 @@ from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.checks.tcp import connect
+from farmd.checks.tcp import connect, hang_up
 
 _MOST_REDIRECTS = 5
 _MOST_BYTES = 1 << 20
@@ -87,9 +86,7 @@ class HttpCheck(ModuleProbe):
         except OSError as error:
             raise CheckFailed(f"{self._name} gave no answer to HTTP: {reason(error)}") from None
         finally:
-            writer.close()
-            with suppress(OSError, ssl.SSLError):
-                await writer.wait_closed()
+            hang_up(writer)
 
     def _redirect(self, path: str, answer: HttpAnswer) -> str:
         """The path to follow, or "" unless the answer leads to the same scheme, name and port."""

@@ -77,9 +77,7 @@ class DatabaseProbe(ModuleProbe):
         except (OSError, EOFError) as error:
             raise CheckFailed(f"{self.title} at {self._host}:{self._port} closes connections") from error
         finally:
-            writer.close()
-            with suppress(OSError):
-                await writer.wait_closed()
+            hang_up(writer)
         return f"{self.title} at {self._host}:{self._port} takes clients"
 
 
@@ -93,6 +91,13 @@ async def connect(host: str, port: int, **options: object) -> tuple[asyncio.Stre
         return await asyncio.open_connection(host, port, **options)  # type: ignore[arg-type]
     except OSError as error:
         raise _failure(host, port, error) from None
+
+
+def hang_up(writer: asyncio.StreamWriter) -> None:
+    """End a connection at once. TLS says its goodbye, but waits for none: a server that hangs sends none."""
+    if not writer.is_closing():  # After a second `close`, CPython 3.11 cannot abort.
+        writer.close()
+    writer.transport.abort()
 
 
 def _failure(host: str, port: int, error: OSError) -> CheckFailed:

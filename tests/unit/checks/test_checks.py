@@ -203,6 +203,32 @@ async def test_a_certificate_that_ends_soon(tmp_path: Path) -> None:
         assert f"the certificate of 127.0.0.1:{port} ends on 2" in await said(build(check, CheckContext()))
 
 
+@pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"], ids=["none", "good"])
+async def test_a_check_does_not_wait_for_the_tls_goodbye_of_a_server_that_hangs(tmp_path: Path, answer: bytes) -> None:
+    (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "pem")
+    hanging = asyncio.get_running_loop().create_future()
+
+    async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.transport._ssl_protocol._transport.pause_reading()  # Else asyncio would answer the goodbye.
+        writer.write(answer)
+        hanging.set_result(writer)
+
+    async with await asyncio.start_server(hang, "127.0.0.1", 0, ssl=tls) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        poll = asyncio.create_task(build(ModuleCheck(CheckKind.HTTP, "x", url), CheckContext()).poll())
+        writer = await hanging
+        if not answer:
+            poll.cancel()  # As the check's timeout does.
+        ended, _ = await asyncio.wait([poll], timeout=10)  # asyncio waits 30 s for a goodbye.
+        writer.transport.abort()
+
+    assert ended
+    assert poll.result().startswith("200 in") if answer else poll.cancelled()
+
+
 async def test_the_host_is_named_in_the_handshake(tmp_path: Path) -> None:
     (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
