@@ -1,29 +1,44 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Visitors of a website in an open loop: they come at random times, whether or not earlier ones were answered."""
+"""Visitors of a website on real sockets: they carry out a plan of `visits`, and note what each request got."""
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import random
-import re
 import threading
 import time
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from ssl import SSLContext
+from typing import Self
 
 from farmd.base.net import tls
-from farmd.lab import netns
-from farmd.lab.plan import CROWD_ADDRESSES, POOL_PORT, POOL_TLS_PORT, VIP, LabPlan
-from farmd.lab.pool import PAGE
+from farmd.lab import netns, visits
+from farmd.lab.plan import (
+    CROWD_ADDRESSES,
+    POOL_PORT,
+    POOL_TLS_PORT,
+    PORT_BY_ADDRESS,
+    PROXY_ADDRESSES,
+    SITE_NAME,
+    VIP,
+    LabPlan,
+)
+from farmd.lab.pool import PAGE, Opcode, frame, read_frame, read_head
+from farmd.lab.visits import RequestKind, SiteRequest, SiteVisit
 from farmd.model.rules import Address
 
-_STATUS = re.compile(rb"HTTP/1\.\d (\d{3})")
-_LENGTH = re.compile(rb"\r\nContent-Length: (\d+)", re.IGNORECASE)
+_GOOD_STATUS = {
+    RequestKind.REDIRECT: HTTPStatus.MOVED_PERMANENTLY,
+    RequestKind.WEBSOCKET: HTTPStatus.SWITCHING_PROTOCOLS,
+}
+_UPGRADE = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: ZmFybWQncyBsYWIgdGFicw==\r\n"
+_ORDER = "item=1"
+_REOPEN_S = 1.0
+_POLL_S = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,54 +61,76 @@ TLS_KEEP_ALIVE = VisitPattern(POOL_TLS_PORT, is_tls=True, requests=3, pause_s=0.
 
 @dataclass(frozen=True, slots=True)
 class PageView:
-    """One request. `status` is 0 if no answer came. The text of a lab's page is the name of its node."""
+    """One request, or the opening of a stream. `status` is 0 if no answer came, and `text` then says why."""
 
     took_s: float
     status: int
     text: str
+    """The text of the lab's plain pages is the name of their node."""
+    node: str = ""
+    release: str = ""
+    kind: RequestKind = RequestKind.PAGE
+    began_s: float = 0.0
+    """By `time.monotonic`."""
+    source: Address | None = None
 
     @property
     def is_served(self) -> bool:
-        """Whether the visitor got its page in time."""
-        return self.status == HTTPStatus.OK
+        """Whether the visitor got what it asked for, in time."""
+        return self.status == _GOOD_STATUS.get(self.kind, HTTPStatus.OK)
 
 
 def add_addresses(plan: LabPlan) -> None:
-    """Give the lab's first client `CROWD_ADDRESSES`. Safe to repeat."""
+    """Give the lab's first client `CROWD_ADDRESSES` and `PROXY_ADDRESSES`. Safe to repeat."""
     client = plan.client_hosts[0]
     device = client.links[0].device
-    netns.ip_batch(client.namespace, "".join(f"addr replace {one}/24 dev {device}\n" for one in CROWD_ADDRESSES))
+    commands = [f"addr replace {address}/24 dev {device}\n" for address in (*CROWD_ADDRESSES, *PROXY_ADDRESSES)]
+    netns.ip_batch(client.namespace, "".join(commands))
 
 
-class Crowd:
-    """Visitors that make `rate` requests a second in all, from `sources` in turn, until the block ends.
+class _Line:
+    """A visitor's connection."""
 
-    With `count` they stop after so many requests. The times of their coming are the same in each run.
-    """
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader = reader
+        self.writer = writer
+        self.expiry: asyncio.TimerHandle | None = None
+
+    def close(self) -> None:
+        if not self.writer.is_closing():
+            # As browsers do, it sends TLS's close_notify and does not wait for the server's.
+            self.writer.close()
+            self.writer.transport.abort()
+
+
+class PlannedCrowd:
+    """Carries out a plan in a thread, until the plan or the block ends. `timeout_s` is for one request."""
 
     def __init__(
         self,
         namespace: str,
-        rate: float,
-        pattern: VisitPattern = PLAIN,
+        plan: Iterable[SiteVisit],
         *,
+        port: int,
+        is_tls: bool,
+        timeout_s: float,
         address: Address = VIP,
-        sources: Sequence[Address] = CROWD_ADDRESSES,
-        count: int | None = None,
     ) -> None:
         self._namespace = namespace
-        self._visitors_per_s = rate / pattern.requests
-        self._pattern = pattern
+        self._plan = plan
         self._address = address
-        self._sources = itertools.islice(itertools.cycle(sources), count and count // pattern.requests)
-        self._context = tls.unchecked() if pattern.is_tls else None
+        self._port = port
+        self._timeout_s = timeout_s
+        self._context = tls.unchecked() if is_tls else None
         if self._context is not None:  # A system may prefer a curve whose handshakes would take both cores.
             self._context.set_ecdh_curve("prime256v1")
         self._views: list[PageView | None] = []
+        self._idle: dict[str, list[_Line]] = {}
+        self._streams: dict[_Line, str] = {}
         self._closing = threading.Event()
         self._thread = ThreadPoolExecutor(1, "crowd")
 
-    def __enter__(self) -> Crowd:
+    def __enter__(self) -> Self:
         self._run = self._thread.submit(netns.in_namespace, self._namespace, lambda: asyncio.run(self._arrive()))
         return self
 
@@ -110,72 +147,195 @@ class Crowd:
             views = [view for view in self._views[first : first + count] if view]
             if has_ended or len(views) == count:
                 return views
-            time.sleep(0.02)
+            time.sleep(_POLL_S)
+
+    def views(self, since_s: float = 0.0) -> list[PageView]:
+        """Return the requests that began since then and have ended, in the order in which they began."""
+        return [view for view in self._views[:] if view and view.began_s >= since_s]
 
     def all_views(self) -> list[PageView]:
         """Wait for the last visitor, and return all requests in the order in which they began."""
         self._run.result()
-        return [view for view in self._views if view]
+        return self.views()
+
+    def open_streams(self) -> Counter[str]:
+        """Return how many WebSockets and event streams each node holds."""
+        return Counter(self._streams.copy().values())
 
     async def _arrive(self) -> None:
-        draw = random.Random(1)
-        due_s = time.monotonic()
-        async with asyncio.TaskGroup() as visits:
-            for source in self._sources:
-                visits.create_task(self._visit(source))
-                due_s += draw.expovariate(self._visitors_per_s)
-                await asyncio.sleep(due_s - time.monotonic())
+        began_s = time.monotonic()
+        async with asyncio.TaskGroup() as running:
+            for visit in self._plan:
+                await self._pause(began_s + visit.at_s - time.monotonic())
                 if self._closing.is_set():
                     break
+                running.create_task(self._visit(visit))
+        for lines in self._idle.values():
+            for line in lines:
+                line.close()
 
-    async def _visit(self, source: Address) -> None:
-        pattern = self._pattern
-        with closing(_Visitor(source, self._address, pattern, self._context)) as visitor:
-            for left in reversed(range(pattern.requests)):
-                index = len(self._views)
-                self._views.append(None)
-                self._views[index] = await visitor.view(is_last=not left and not pattern.idle_s)
-                if self._closing.is_set():
-                    return
-                await asyncio.sleep(pattern.pause_s if left else pattern.idle_s)
+    async def _pause(self, seconds: float) -> None:
+        """Sleep, but not beyond the end of the block."""
+        end_s = time.monotonic() + seconds
+        while True:
+            await asyncio.sleep(min(end_s - time.monotonic(), 10 * _POLL_S))
+            if self._closing.is_set() or time.monotonic() >= end_s:
+                return
 
+    async def _visit(self, visit: SiteVisit) -> None:
+        for number, request in enumerate(visit.requests, 1):
+            if request.pause_s:
+                await self._pause(request.pause_s)
+            if self._closing.is_set():
+                return
+            if request.hold_s:
+                await self._hold(visit, request)
+                continue
+            is_last = number == len(visit.requests)
+            keeps = request.kind is not RequestKind.REDIRECT and not (is_last and not visit.keep_s)
+            line, _ = await self._view(visit, request, "keep-alive" if keeps else "close")
+            if line is not None:
+                self._idle.setdefault(visit.visitor, []).append(line)
+                if is_last:
+                    line.expiry = asyncio.get_running_loop().call_later(visit.keep_s, self._expire, visit.visitor, line)
 
-class _Visitor:
-    """One browser. It keeps its connection after any answer, and opens another after none."""
+    def _expire(self, visitor: str, line: _Line) -> None:
+        line.close()
+        self._idle[visitor].remove(line)
+        if not self._idle[visitor]:
+            del self._idle[visitor]
 
-    def __init__(self, source: Address, address: Address, pattern: VisitPattern, context: SSLContext | None) -> None:
-        self._source = source
-        self._address = address
-        self._pattern = pattern
-        self._context = context
-        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+    def _take_idle(self, visitor: str) -> _Line | None:
+        while visitor in self._idle:
+            line = self._idle[visitor].pop()
+            if not self._idle[visitor]:
+                del self._idle[visitor]
+            if line.expiry is not None:
+                line.expiry.cancel()
+            if not line.reader.at_eof() and not line.writer.is_closing():
+                return line
+            line.close()
+        return None
 
-    async def view(self, *, is_last: bool) -> PageView:
+    async def _hold(self, visit: SiteVisit, request: SiteRequest) -> None:
+        """Keep a stream open as a page's script does: it answers pings, and opens the stream again when that ends."""
+        end_s = time.monotonic() + request.hold_s
+        while time.monotonic() < end_s and not self._closing.is_set():
+            line, view = await self._view(
+                visit, request, "upgrade" if request.kind is RequestKind.WEBSOCKET else "close"
+            )
+            if line is not None:
+                leaving = asyncio.create_task(self._close_at(end_s, line))
+                await self._listen(line, view)
+                leaving.cancel()
+            await self._pause(min(_REOPEN_S, end_s - time.monotonic()))
+
+    async def _close_at(self, end_s: float, line: _Line) -> None:
+        await self._pause(end_s - time.monotonic())
+        line.close()
+
+    async def _listen(self, line: _Line, opened: PageView) -> None:
+        self._streams[line] = opened.node
+        try:
+            with closing(line), suppress(OSError, EOFError):
+                while opened.kind is RequestKind.EVENTS and await _read_event_line(line.reader):
+                    pass
+                while opened.kind is RequestKind.WEBSOCKET:
+                    if await read_frame(line.reader) == Opcode.PING.value:
+                        line.writer.write(frame(Opcode.PONG, is_masked=True))
+        finally:
+            del self._streams[line]
+
+    async def _view(self, visit: SiteVisit, request: SiteRequest, connection: str) -> tuple[_Line | None, PageView]:
+        """Make a request and note it. The connection comes with it if that is of further use."""
+        index = len(self._views)
+        self._views.append(None)
         began_s = time.monotonic()
-        with suppress(OSError, EOFError):
-            async with asyncio.timeout(self._pattern.timeout_s):
-                status, text = await self._ask("close" if is_last else "keep-alive")
-            return PageView(time.monotonic() - began_s, status, text)
-        self.close()
-        return PageView(time.monotonic() - began_s, 0, "")
+        line, is_open = None, False
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                line, status, headers = await self._ask(visit, request, connection)
+                is_stream = bool(request.hold_s) and status == _GOOD_STATUS.get(request.kind, HTTPStatus.OK)
+                text = "" if is_stream else await _read_body(line.reader, headers)
+            is_open = is_stream or (connection == "keep-alive" and headers.get("connection") != "close")
+        except (OSError, EOFError) as error:
+            status, headers, text = 0, {}, repr(error)
+        finally:
+            if line is not None and not is_open:
+                line.close()
+        node, release = headers.get("farm-node", ""), headers.get("farm-release", "")
+        view = PageView(time.monotonic() - began_s, status, text, node, release, request.kind, began_s, visit.source)
+        self._views[index] = view
+        return line if is_open else None, view
 
-    def close(self) -> None:
-        if self._streams is not None and not self._streams[1].is_closing():
-            # As browsers do, it sends TLS's close_notify and does not wait for the server's.
-            self._streams[1].close()
-            self._streams[1].transport.abort()
-        self._streams = None
+    async def _ask(self, visit: SiteVisit, request: SiteRequest, connection: str) -> tuple[_Line, int, dict[str, str]]:
+        """Send a request, and read the head of its answer."""
+        may_reuse = not request.hold_s and request.kind is not RequestKind.REDIRECT
+        while True:
+            reused = self._take_idle(visit.visitor) if may_reuse else None
+            line = reused or await self._connect(visit.source, request.kind)
+            try:
+                line.writer.write(_encode(request, connection))
+                first, headers = await read_head(line.reader)
+            except BaseException as error:
+                line.close()
+                has_ended = isinstance(error, OSError | EOFError) and not getattr(error, "partial", b"")
+                if not (has_ended and reused and visit.repeats and request.kind is not RequestKind.FORM):
+                    raise
+            else:
+                status = first.partition(" ")[2][:3]
+                return line, int(status) if status.isdigit() else 0, headers
 
-    async def _ask(self, connection: str) -> tuple[int, str]:
-        if self._streams is not None and self._streams[0].at_eof():
-            self.close()
-        self._streams = self._streams or await asyncio.open_connection(
-            str(self._address), self._pattern.port, ssl=self._context, local_addr=(str(self._source), 0)
+    async def _connect(self, source: Address, kind: RequestKind) -> _Line:
+        port, context = (PORT_BY_ADDRESS, None) if kind is RequestKind.REDIRECT else (self._port, self._context)
+        name = SITE_NAME if context else None
+        streams = await asyncio.open_connection(
+            str(self._address), port, ssl=context, server_hostname=name, local_addr=(str(source), 0)
         )
-        reader, writer = self._streams
-        writer.write(f"GET {self._pattern.path} HTTP/1.1\r\nHost: farm\r\nConnection: {connection}\r\n\r\n".encode())
-        head = await reader.readuntil(b"\r\n\r\n")
-        status = _STATUS.match(head)
-        length = _LENGTH.search(head)
-        body = await (reader.readexactly(int(length[1])) if length else reader.read())
-        return int(status[1]) if status else 0, body.decode(errors="replace").strip()
+        return _Line(*streams)
+
+
+class Crowd(PlannedCrowd):
+    """Visitors that all follow one pattern, and make `rate` requests a second in all, from `sources` in turn.
+
+    With `count` they stop after so many requests. The times of their coming are the same in each run.
+    """
+
+    def __init__(
+        self,
+        namespace: str,
+        rate: float,
+        pattern: VisitPattern = PLAIN,
+        *,
+        address: Address = VIP,
+        sources: Sequence[Address] = CROWD_ADDRESSES,
+        count: int | None = None,
+    ) -> None:
+        requests = [SiteRequest(RequestKind.PAGE, pattern.path)]
+        requests += [SiteRequest(RequestKind.PAGE, pattern.path, pause_s=pattern.pause_s)] * (pattern.requests - 1)
+        endless = visits.passers_by(rate / pattern.requests, requests, keep_s=pattern.idle_s, sources=sources)
+        plan = itertools.islice(endless, count and count // pattern.requests)
+        super().__init__(
+            namespace, plan, port=pattern.port, is_tls=pattern.is_tls, timeout_s=pattern.timeout_s, address=address
+        )
+
+
+def _encode(request: SiteRequest, connection: str) -> bytes:
+    headers = f"Host: {SITE_NAME}\r\nConnection: {connection}\r\n"
+    if request.kind is RequestKind.FORM:
+        headers += f"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {len(_ORDER)}\r\n"
+        return f"POST {request.path} HTTP/1.1\r\n{headers}\r\n{_ORDER}".encode()
+    if request.kind is RequestKind.WEBSOCKET:
+        headers += _UPGRADE
+    return f"GET {request.path} HTTP/1.1\r\n{headers}\r\n".encode()
+
+
+async def _read_body(reader: asyncio.StreamReader, headers: dict[str, str]) -> str:
+    length = headers.get("content-length")
+    body = await (reader.read() if length is None else reader.readexactly(int(length)))
+    return body.decode(errors="replace").strip()
+
+
+async def _read_event_line(reader: asyncio.StreamReader) -> bool:
+    """Read a line of an event stream, and return whether more may follow. An empty chunk is nginx's end of it."""
+    return await reader.readline() not in (b"", b"0\r\n")

@@ -46,6 +46,10 @@ POOL_TLS_PORT = 443
 POOL_TLS_GROUP = "pool-tls"
 CROWD_ADDRESSES = tuple(IPv4Address(f"10.77.0.{number}") for number in range(110, 190))
 """No host of a plan has these."""
+PROXY_ADDRESSES = (IPv4Address("10.77.0.190"), IPv4Address("10.77.0.191"))
+"""Nor these, from which a CDN comes."""
+SITE_NAME = "www.shop.test"
+"""The name of the reference site."""
 
 FIRST_CLIENT_PORT = 10000
 """Clients' own connections use ports from here on; probes use lower ones, so the two never meet."""
