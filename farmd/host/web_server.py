@@ -12,19 +12,26 @@ import os
 import re
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from farmd.base import programs
 from farmd.base.errors import reason_and_file
+from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.sharing import WEB_ROOT
 from farmd.config.webserver.apache import read_apache
-from farmd.config.webserver.nginx import read_nginx
-from farmd.config.webserver.outline import WebOutline
+from farmd.config.webserver.nginx import NginxBuild, read_nginx
+from farmd.config.webserver.outline import VirtualHost, WebOutline
 from farmd.host import writes
 from farmd.host.cgroups import group_of
+
+_SITE_FOLDERS = ("/srv", "/opt", "/data", "/www", "/web", "/sites", "/var", "/usr/local", "/mnt")
+"""Below these, a folder may be a site's own."""
+_NO_SITE_FOLDERS = ("/var/lib", "/var/log", "/var/cache", "/var/spool", "/var/tmp", "/var/run", "/var/empty")
+_BELOW_CODE = ("public", "pub", "web", "webroot", "public_html")
+"""Frameworks keep their code beside a root of this name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +40,9 @@ class WebSurvey:
 
     outline: WebOutline
     backends: dict[str, bool]
-    """The units that listen on the outline's sockets, and whether each runs code from `WEB_ROOT`."""
+    """The units that listen on the outline's sockets, and whether each runs code from a folder that is shared."""
+    unsafe_roots: dict[str, str] = field(default_factory=dict)
+    """The sites' folders that farmd would not copy, or should not share by itself, each with the cause."""
 
 
 async def survey(ready: str, pid: int) -> WebSurvey:
@@ -41,18 +50,60 @@ async def survey(ready: str, pid: int) -> WebSurvey:
     return from_json(WebSurvey, await writes.ask(__name__, ready, str(pid)))
 
 
-def outline_of(ready: str, command: str) -> WebOutline:
+def outline_of(ready: str, pid: int) -> WebOutline:
     """Read the configuration that a server's command line names, or else the distribution's. Raises OSError."""
+    command = _command_of(pid)
     options = dict(re.findall(r" -([cdfp]) ?(\S+)", command))
     if ready == "nginx":
         file = Path(options.get("p", ""), options.get("c", "/etc/nginx/nginx.conf"))
         file.stat()
-        return read_nginx(file)
+        build = _nginx_build(pid)
+        return read_nginx(file, replace(build, prefix=Path(options.get("p", build.prefix))))
     is_debian = "apache2" in command.partition(" ")[0]
     root = Path(options.get("d", "/etc/apache2" if is_debian else "/etc/httpd"))
     file = root / options.get("f", "apache2.conf" if is_debian else "conf/httpd.conf")
     file.stat()
-    return read_apache(file, root)
+    settings = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
+    return read_apache(file, root, dict(setting.partition("=")[::2] for setting in settings))
+
+
+def _nginx_build(pid: int) -> NginxBuild:
+    options = dict(re.findall(r" --([\w-]+)=(\S+)", programs.run([f"/proc/{pid}/exe", "-V"]).errors))
+    return NginxBuild(Path(options.get("prefix", "/usr/local/nginx")), options.get("http-log-path", "logs/access.log"))
+
+
+def unsafe_roots(sites: Sequence[VirtualHost]) -> dict[str, str]:
+    """Return the value of `WebSurvey.unsafe_roots`."""
+    mounts = MountTable()
+    logs = [Path(log.target) for site in sites for log in site.logs + site.part_logs]
+    found = {}
+    for site in sites:
+        for folder in filter(None, [site.root, *site.part_roots]):
+            if why := _why_unsafe(Path(folder), mounts, has_application="/" in site.passed and folder == site.root):
+                found[folder] = why
+            elif not Path(folder).is_relative_to(WEB_ROOT) and any(log.is_relative_to(folder) for log in logs):
+                found[folder] = "each node writes its own logs there"
+    return found
+
+
+def _why_unsafe(folder: Path, mounts: MountTable, *, has_application: bool) -> str:
+    real = Path(os.path.realpath(folder))
+    if folder.is_relative_to(WEB_ROOT) and real.is_relative_to(os.path.realpath(WEB_ROOT)):
+        return ""
+    if "$" in str(folder):
+        return "its path has a variable"
+    if real != folder:
+        return f"it is behind a link to {real}, which a release may replace"
+    if not folder.is_dir():
+        return "it is no folder on this node"
+    is_own = any(map(folder.parent.is_relative_to, _SITE_FOLDERS))
+    if not is_own or any(map(folder.is_relative_to, _NO_SITE_FOLDERS)):
+        return "packages, programs or users have files of their own there"
+    if not writes.is_on_disk(mounts, folder):
+        return "it is not on a local disk, so it may be shared already"
+    if has_application and folder.name in _BELOW_CODE:
+        return f"the application's code is probably in {folder.parent}, and must be published with it"
+    return ""
 
 
 def listening_on(sockets: Sequence[str]) -> Iterator[int]:
@@ -64,13 +115,13 @@ def listening_on(sockets: Sequence[str]) -> Iterator[int]:
             yield from map(int, re.findall(r",pid=(\d+),", line) if place in wanted else ())
 
 
-def _backends(sockets: Sequence[str]) -> dict[str, bool]:
+def _backends(sockets: Sequence[str], shared: Sequence[str]) -> dict[str, bool]:
     found: dict[str, bool] = {}
     for pid in listening_on(sockets):
         with may_be_gone():
             if unit := re.match(r"/system\.slice/(?:[^/]+\.slice/)*([^/]+)\.service", group_of(pid)):
                 places = f"{os.readlink(f'/proc/{pid}/cwd')}/ {_command_of(pid)}"
-                found[unit[1]] = found.get(unit[1]) or f"{WEB_ROOT}/" in places
+                found[unit[1]] = found.get(unit[1]) or any(f"{folder}/" in places for folder in shared)
     return found
 
 
@@ -82,8 +133,10 @@ def main() -> None:
     """Print a `WebSurvey`."""
     ready, pid = sys.argv[1:]
     try:
-        outline = outline_of(ready, _command_of(int(pid)))
-        json.dump(to_json(WebSurvey(outline, _backends(outline.sockets))), sys.stdout)
+        outline = outline_of(ready, int(pid))
+        unsafe = unsafe_roots(outline.sites)
+        shared = [WEB_ROOT, *(site.root for site in outline.sites if site.root and site.root not in unsafe)]
+        json.dump(to_json(WebSurvey(outline, _backends(outline.sockets, shared), unsafe)), sys.stdout)
     except OSError as error:
         sys.exit(reason_and_file(error))
 

@@ -118,14 +118,15 @@ def poll(scope: WriteScope, known: Iterable[WrittenFile]) -> list[WrittenFile]:
     table, found = MountTable(), {}
     files = [*known, *((path, 0) for path in open_for_writing(scope.processes(), scope.is_outside))]
     for path, inode in files:
-        if scope.is_outside(path) and _is_on_disk(table, Path(path)):
+        if scope.is_outside(path) and is_on_disk(table, Path(path)):
             with may_be_gone():
                 if (now := path if os.path.lexists(path) else _renamed(path, inode)) and scope.is_outside(now):
                     found[now] = os.lstat(now).st_ino
     return list(found.items())
 
 
-def _is_on_disk(table: MountTable, path: Path) -> bool:
+def is_on_disk(table: MountTable, path: Path) -> bool:
+    """Whether `path` is on a file system that only this server has, and that outlasts a reboot."""
     return any(each.mount.kind in _DISKS for each in table.way_to(path)[-1:])
 
 
@@ -177,7 +178,7 @@ def _mark_mounts(events: int, scope: WriteScope) -> None:
         with may_be_gone():
             table = MountTable(process)
             for path in {each.path for each in table.entries if each.is_writable and each.mount.kind in _DISKS}:
-                if scope.is_outside(str(path)) and _is_on_disk(table, path):
+                if scope.is_outside(str(path)) and is_on_disk(table, path):
                     with may_be_gone():
                         place = os.fsencode(f"{process}/root{path}")
                         libc.call("fanotify_mark", events, _ADD | _MOUNT, _MODIFY, _AT_FDCWD, place)

@@ -4,29 +4,24 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
-import zlib
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import counted
-from farmd.checks.http import HttpCheck
-from farmd.checks.probe import CheckFailed
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.sharing import SCRIPTS, WEB_ROOT
+from farmd.config.module.sharing import CERTBOT_FOLDER, SCRIPTS, WEB_ROOT
 from farmd.config.module.values import ModuleConfig
 from farmd.config.webserver.outline import VirtualHost
 from farmd.host import systemd, web_server
-from farmd.model.rules import Address, Protocol, at_port
+from farmd.model.rules import Protocol
+from farmd.modules.discovery import outermost
+from farmd.modules.site_logs import LogProof
+from farmd.modules.site_visits import SiteVisitor, title_of
 
 _PHP_FPM = "*php*-fpm*"
-_MOST_CHECKS = 10
-"""Each check has the server make a page every few seconds."""
-_ANSWER_S = 4.0
-"""Less than a check's timeout."""
-_USUAL_PORTS = {"http": 80, "https": 443}
 
 
 @dataclass(slots=True)
@@ -36,7 +31,11 @@ class SiteProposal:
     services: list[str] = field(default_factory=list)
     checks: list[dict[str, str]] = field(default_factory=list)
     reloads: list[str] = field(default_factory=list)
-    """Commands after which nothing serves old files of `WEB_ROOT`."""
+    """Commands after which nothing serves old files of a site."""
+    roots: list[str] = field(default_factory=list)
+    """The document roots to share beside `WEB_ROOT`."""
+    access_logs: list[str] | None = None
+    """None if the configuration was not read."""
     notes: list[str] = field(default_factory=list)
 
 
@@ -76,8 +75,8 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
     for one in (one for one in proposal.services if one in php):
         step = "unless php-fpm.conf has a line such as `process_control_timeout = 10s`"
         proposal.notes.append(f"each publication reloads {one}. Under load that can cut a request, {step}")
-    ports = [rule.ports[0] for rule in planned.rules if rule.protocol is Protocol.TCP]
-    await _add_checks(proposal, found.outline.sites, planned.vips[0], ports, config)
+    await _prove_sites(proposal, found, planned, config)
+    proposal.notes += _certificate_notes(found.outline.certificates, config)
     return proposal
 
 
@@ -85,45 +84,57 @@ async def _add_reload(proposal: SiteProposal, unit: str) -> None:
     if await systemd.properties(unit, "CanReload") == "yes":
         proposal.reloads.append(f"systemctl try-reload-or-restart {shlex.quote(unit)}")
     else:
-        step = f"Give it an ExecReload and add the module again, or restart it in the `reload_command` of {WEB_ROOT}"
+        step = "Give it an ExecReload and add the module again, or restart it in the `reload_command` of its site"
         proposal.notes.append(f"{unit} cannot be reloaded, so it will run old code after a publication. {step}")
 
 
-async def _add_checks(
-    proposal: SiteProposal, sites: Sequence[VirtualHost], vip: Address, ports: Collection[int], config: FarmConfig
+async def _prove_sites(
+    proposal: SiteProposal, found: web_server.WebSurvey, planned: ModuleConfig, config: FarmConfig
 ) -> None:
-    served = [site for site in sites if site.address in ("", str(vip))]
-    # Port 80 comes last, because it often only redirects.
-    ports = sorted(ports, key=lambda port: port == _USUAL_PORTS["http"])
-    wanted = list(dict.fromkeys((site.name, port) for port in ports for site in served if site.port in (0, port)))
-    if rest := wanted[_MOST_CHECKS:]:
-        step = "Add those that matter with `farmctl module edit`"
-        proposal.notes.append(f"farmd leaves out {counted(len(rest), 'more check')}, from {rest[0][0]} on. {step}")
+    """Ask each site once, and propose the checks, logs and roots of those that clients of the VIP reach."""
+    vip, outline = planned.vips[0], found.outline
+    ports = [rule.ports[0] for rule in planned.rules if rule.protocol is Protocol.TCP]
+    arrives_at = config.reached(str(vip))
     # Loopback only if need be: a site may admit it, and refuse the address that the check will come from.
-    own = (str(one) for one in config.me.addresses if one.version == vip.version)
-    address = config.reached(str(vip)) if vip in config.vips else next(own, "localhost")
-    tried = await asyncio.gather(*(_try(name, vip, port, address) for name, port in wanted[:_MOST_CHECKS]))
-    proposal.checks += [one for one in tried if isinstance(one, dict)]
-    proposal.notes += [one for one in tried if isinstance(one, str)]
+    own = (str(address) for address in config.me.addresses if address.version == vip.version)
+    asks_at = arrives_at if vip in config.vips else next(own, "localhost")
+    logs = await asyncio.to_thread(LogProof, outline.sites, outline.logs)
+    visited = await SiteVisitor(outline.sites, vip, ports, arrives_at=arrives_at, asks_at=asks_at).visit_all()
+    proposal.checks += visited.checks
+    proposal.access_logs, log_notes = await asyncio.to_thread(logs.choose, visited.served, visited.answered)
+    proposal.notes += visited.notes + log_notes
+    _add_roots(proposal, visited.served, found.unsafe_roots, config)
 
 
-async def _try(name: str, vip: Address, port: int, address: str) -> dict[str, str] | str:
-    """Return the `[[check]]` table for a site if that passes at `address` now, and otherwise a note."""
-    causes = []
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_ANSWER_S):
-            for scheme in sorted(_USUAL_PORTS, key=lambda one: _USUAL_PORTS[one] != port):
-                url = f"{scheme}://{at_port(vip, port).removesuffix(f':{_USUAL_PORTS[scheme]}')}/"
-                try:
-                    await HttpCheck(url, reached=lambda _: address, host=name).poll()
-                except CheckFailed as error:
-                    causes.append(str(error))
-                else:
-                    return {"http": url, "host": name, "name": f"{_short(name)}-{port}"}
-    cause = causes[0] if causes else f"no answer within {_ANSWER_S:g} s"
-    return f"{name} gets no check on port {port}: {cause}. When its page / works, add the module again"
+def _add_roots(
+    proposal: SiteProposal, sites: Sequence[VirtualHost], unsafe: Mapping[str, str], config: FarmConfig
+) -> None:
+    """Propose the document roots outside of `WEB_ROOT` that can be shared, and name the folders that stay local."""
+    shared = [shared.path for shared in config.shared]
+    proposal.roots = outermost([site.root for site in sites if site.root and site.root not in unsafe])
+    proposal.roots = [root for root in proposal.roots if not _is_below(root, [WEB_ROOT])]
+    named = set()
+    for site in sites:
+        for folder in filter(None, [site.root, *site.part_roots]):
+            is_copied = folder not in unsafe and _is_below(folder, [WEB_ROOT, *proposal.roots])
+            if folder in named or is_copied or _is_below(os.path.realpath(folder), shared):
+                continue
+            named.add(folder)
+            why = unsafe.get(folder, "the application may write there")
+            proposal.notes.append(
+                f"{title_of(site)} serves files from {folder}, which farmd does not share: {why}. Keep them the same "
+                "on all nodes, or add a `[[shared]]` table with `farmctl module edit`"
+            )
 
 
-def _short(name: str) -> str:
-    """Return a site's name so that it fits into that of a check, and still differs from the others."""
-    return name if len(name) <= 50 else f"{name[:41]}-{zlib.crc32(name.encode()):08x}"
+def _certificate_notes(certificates: Sequence[str], config: FarmConfig) -> list[str]:
+    """Return a note if the other nodes would reject the server's settings for lack of certbot's files."""
+    needs_certbot = any(_is_below(path, [CERTBOT_FOLDER]) for path in certificates)
+    if not needs_certbot or _is_below(CERTBOT_FOLDER, [shared.path for shared in config.shared]):
+        return []
+    step = "Before `farmctl sync`, run `farmctl certbot -d NAME --keep`: see `farmctl help https-website`"
+    return [f"the other nodes need the certificates in {CERTBOT_FOLDER}, too. {step}"]
+
+
+def _is_below(path: str, folders: Iterable[str]) -> bool:
+    return any(map(Path(path).is_relative_to, folders))

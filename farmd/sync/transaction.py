@@ -17,12 +17,14 @@ from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
 from farmd.compat import sync_peers
+from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
     SYNC_EXCLUSION_LOST,
     SYNC_FAILED,
     SYNC_FIRST_CONFLICT,
     SYNC_INVALID,
+    SYNC_LACKS_CERTIFICATE,
 )
 from farmd.sync import trees
 from farmd.sync.changes import (
@@ -183,7 +185,8 @@ class Transaction:
                 previews = [mount for plan in self._plans for mount in _preview(plan)]
             for tree in validated:
                 if said := run_command(tree.config.validate, tree.live.place, previews):
-                    raise SYNC_INVALID.error(path=tree.path, command=tree.config.validate, me=node.me, said=said)
+                    kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in said else SYNC_INVALID
+                    raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=said)
 
     def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
         node = self._node

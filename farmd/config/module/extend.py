@@ -10,13 +10,14 @@ from typing import Any
 from farmd.config.edit import Append, Set, edit, values_of
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.values import CheckKind, ModuleConfig, ModuleRule
+from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.operations import MODULE_EXISTS
 
 
 def extended(text: str, plan: str, file: Path) -> str:
     """Return the module.toml `text` with what is new in `plan`. Nothing in it goes.
 
-    Only a module without shared paths gets further ones. Raises Refused if the plan is for another application.
+    Raises Refused if the plan is for another application.
     """
     old = parse_module(text, file)
     new = parse_module(plan, file)
@@ -29,9 +30,10 @@ def extended(text: str, plan: str, file: Path) -> str:
     # They start after the others: appending keeps the comments in the list.
     edits += [Append(("services",), unit) for unit in new.services if not _has_unit(old, unit)]
     edits += _new_in_shared(old, new)
-    if not old.shared:
-        edits += [Append(("shared",), table) for table in planned.get("shared", ())]
-    return edit(text, *edits, file=str(file))
+    for table in planned.get("shared", ()):
+        if not any(overlap(Path(table["path"]), Path(shared.path)) for shared in old.shared):
+            edits.append(Append(("shared",), table))
+    return with_access_logs(edit(text, *edits, file=str(file)), list(map(str, new.access_logs)))
 
 
 def with_access_logs(text: str, paths: Sequence[str]) -> str:

@@ -9,6 +9,7 @@ from farmd.config.edit import Append, edit
 from farmd.config.shared_paths import SharedPath
 
 WEB_ROOT = "/var/www"
+CERTBOT_FOLDER = "/etc/letsencrypt"
 SCRIPTS = "/usr/lib/farmd"
 _LOCAL = (".git", ".hg", ".svn", "__pycache__")
 """Programs write there even when they only read the site, as `git status` does."""
@@ -22,11 +23,11 @@ _RELOADS = {"nginx": f"{SCRIPTS}/reload-nginx", "apache": "systemctl try-reload-
 """What reloads a unit. It succeeds on a node where the unit is stopped."""
 
 
-def proposed(ready: str, unit: str, site_reloads: Sequence[str]) -> list[SharedPath]:
-    """What `ready`, one of `WEB_SERVERS`, may share, if these directories exist."""
+def proposed(ready: str, unit: str, site_reloads: Sequence[str], roots: Sequence[str] = ()) -> list[SharedPath]:
+    """What `ready`, one of `WEB_SERVERS`, may share, if these directories exist. `roots` are those of its sites."""
     reload = f"{_RELOADS[ready]} {unit}"
     settings = [SharedPath(path, _LOCAL, validate=check, reload=reload) for path, check in _SETTINGS[ready].items()]
-    return [*settings, SharedPath(WEB_ROOT, _LOCAL, reload=" && ".join(site_reloads))]
+    return settings + [SharedPath(root, _LOCAL, reload=" && ".join(site_reloads)) for root in (WEB_ROOT, *roots)]
 
 
 def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
@@ -34,7 +35,7 @@ def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
     others = [one for one in others if not one.nodes and one.path != WEB_ROOT]
     validate = " && ".join(dict.fromkeys(one.validate for one in others if one.validate))
     reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload))
-    shared = SharedPath("/etc/letsencrypt", validate=validate, reload=reload, auto=True, certbot=True)
+    shared = SharedPath(CERTBOT_FOLDER, validate=validate, reload=reload, auto=True, certbot=True)
     head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
     return with_shared(head, [shared])
 

@@ -4,53 +4,109 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
-from farmd.config.webserver.outline import WebOutline, included, unquoted
+from farmd.config.webserver.outline import SiteListener, SiteLog, VirtualHost, WebOutline, absolute, included, unquoted
 
 _WORD = re.compile(r""""(?:\\.|[^"\\])*"|'[^']*'|\S+""")
 _PASSES = ("sethandler", "addhandler", "proxypass", "proxypassmatch", "balancermember", "rewriterule")
 _INTERPRETER = re.compile(r"(php\d*|wsgi|perl|passenger|fcgid)_module")
+_PIPED_FILE = re.compile(
+    r"rotatelogs2?\b.* -[a-zA-Z]*L ?(\S+)"  # A link to the current file.
+    r"|rotatelogs2?\b.* -t (?:-\w )*([^-\s%][^\s%]*) "  # It truncates its only file.
+    r"|cronolog\b.* (?:-[SHl] ?|--(?:sym|hard)?link[= ])(\S+)"
+    r"|\btee (?:-a )?(/\S+)"
+)
+"""The file that a program behind a pipe keeps under one name."""
 
 
-def read_apache(file: Path, root: Path) -> WebOutline:
-    """Return the outline of the configuration that begins in `file`, with `root` as ServerRoot. Raises OSError."""
+def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = None) -> WebOutline:
+    """Return the outline of the configuration that begins in `file`, with `root` as ServerRoot. Raises OSError.
+
+    `environment` is the server's: Debian names the folder of the logs there.
+    """
     outline = WebOutline()
-    main_names: list[str] = []
-    names = main_names
-    places: list[str] = []
-    for name, words in _ApacheFiles(root).directives(file, ()):
-        if name == "<virtualhost":
-            names = []
-            places = words
-        elif name == "</virtualhost":
-            outline.add_site(names or main_names, places, 0)
-            names = main_names
-        elif name == "servername":
-            names[:0] = [re.sub(r"^\w+://|:\d+$", "", one) for one in words]
-        elif name == "serveralias":
-            names += words
-        elif name in _PASSES:
+    files = _ApacheFiles(root, environment or {})
+    main = site = VirtualHost()
+    global_logs: list[SiteLog] = []
+    is_buffered = False
+    location = "/"
+    for name, words in files.directives(file, ()):
+        match name, words:
+            case "<virtualhost", _:
+                site = VirtualHost()
+                outline.sites.append(site)
+                for place in words:
+                    site.listen(place, 0)
+            case "</virtualhost", _:
+                site = main
+            case "<location", [path]:
+                location = path
+            case "</location", _:
+                location = "/"
+            case "listen", [place, *_]:
+                main.listen(place, 0)
+            case "servername", [server_name]:
+                site.names.insert(0, re.sub(r"^\w+://|:\d+$", "", server_name).lower())
+            case "serveralias", _:
+                site.names += map(str.lower, words)
+            case "documentroot", [path]:
+                site.root = absolute(path, files.root)
+            case "alias", [url, path] if site is not main and "well-known" not in url:
+                site.part_roots.append(absolute(path, files.root))
+            case "customlog" | "transferlog" | "globallog", [target, *rest]:
+                log = SiteLog(_log_target(target, files.root), is_conditional=len(rest) > 1)
+                (global_logs if name == "globallog" else site.logs).append(log)
+            case "bufferedlogs", [switch]:
+                is_buffered = switch.lower() == "on"
+            case "sslcertificatefile", [path]:
+                outline.certificates.append(absolute(path, files.root))
+            case "loadmodule", [module, _] if _INTERPRETER.fullmatch(module):
+                outline.caches_files = True
+            case "proxypass", [first, *rest] if "!" not in (first, *rest):
+                site.passed.append(first if first.startswith("/") else location)
+            case "sethandler" | "proxypassmatch", _ if site is not main and "://" in "".join(words):
+                site.passed.append("/")
+        if name in _PASSES:
             for word in words:
                 outline.add_backend(word.removeprefix("proxy:"))
-        elif name == "loadmodule" and any(map(_INTERPRETER.fullmatch, words)):
-            outline.caches_files = True
-    if not places:
-        outline.add_site(main_names, ["*"], 0)
+    _add_main_site(outline, main)
+    outline.logs = [replace(log, is_buffered=is_buffered) for log in global_logs + main.logs]
+    for site in outline.sites:  # The main server comes last, so the others inherit what it was given.
+        site.names = site.names or main.names
+        site.root = site.root or ("" if "/" in site.passed else main.root)
+        site.logs = [replace(log, is_buffered=is_buffered) for log in global_logs + (site.logs or main.logs)]
     return outline
+
+
+def _add_main_site(outline: WebOutline, main: VirtualHost) -> None:
+    """Add the main server, which answers on the ports that have no virtual host."""
+    taken = {listener.port for site in outline.sites for listener in site.listeners if not listener.address}
+    listeners = main.listeners or ([] if outline.sites else [SiteListener("", 0)])
+    main.listeners = [listener for listener in listeners if taken.isdisjoint((0, listener.port))]
+    if main.listeners:
+        outline.sites.append(main)
+
+
+def _log_target(target: str, root: Path) -> str:
+    if not target.startswith("|"):
+        return absolute(target, root)
+    found = _PIPED_FILE.search(target)
+    return absolute(found[found.lastindex or 0].strip("\\\"'"), root) if found else target
 
 
 class _ApacheFiles:
     """Follows Include, Define and ServerRoot, which take effect while the files are read."""
 
-    def __init__(self, root: Path) -> None:
-        self._root = root
-        self._defined: dict[str, str] = {}
+    def __init__(self, root: Path, environment: Mapping[str, str]) -> None:
+        self.root = root
+        self._defined = dict(environment)
 
     def directives(self, pattern: Path, parents: tuple[str, ...]) -> Iterator[tuple[str, list[str]]]:
         """Yield the name of each other directive in lower case, with its arguments."""
-        for path, text in included(self._root / pattern, parents):
+        for path, text in included(self.root / pattern, parents):
             for line in text.replace("\\\n", "").split("\n"):
                 match self._words(line.strip()):
                     case ["include" | "includeoptional", inner]:
@@ -58,7 +114,7 @@ class _ApacheFiles:
                     case ["define", name, value]:
                         self._defined[name] = value
                     case ["serverroot", root]:
-                        self._root = Path(root)
+                        self.root = Path(root)
                     case [name, *words] if not name.startswith("#"):
                         yield name, words
 

@@ -4,16 +4,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.config.webserver.outline import WebOutline, included, unquoted
+from farmd.config.webserver.outline import SiteLog, VirtualHost, WebOutline, absolute, included, unquoted
 
-_TOKEN = re.compile(r"""#[^\n]*|[;{}]|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|(?:\\.|\$\{|[^\s;{])+""", re.DOTALL)
+_QUOTED = r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'"""
+_TOKEN = re.compile(rf"#[^\n]*|[;{{}}]|{_QUOTED}|(?:\\.|\$\{{|[^\s;{{])+", re.DOTALL)
+_LUA_TOKEN = re.compile(rf"(?:--)?\[(=*)\[.*?\]\1\]|--[^\n]*|{_QUOTED}|[{{}}]", re.DOTALL)
+"""Long strings, comments, strings, and the braces outside of those."""
+_VARIABLE = re.compile(r"\$\{?(\w+)\}?")
 _PASSES = ("fastcgi_pass", "proxy_pass", "uwsgi_pass", "scgi_pass", "grpc_pass")
-_NOT_HTTP = {"quic", "proxy_protocol"}
-"""A check cannot ask a listener that has one of these options."""
+_NO_FILES = ("syslog:", "memory:")
+
+
+@dataclass(frozen=True, slots=True)
+class NginxBuild:
+    """The paths that were compiled into nginx. The defaults are those of Debian and the RHEL family."""
+
+    prefix: Path = Path("/usr/share/nginx")
+    access_log: str = "/var/log/nginx/access.log"
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,33 +34,130 @@ class _NginxDirective:
     block: list[_NginxDirective]
 
 
-def read_nginx(file: Path) -> WebOutline:
+_Block = list[_NginxDirective]
+
+
+def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
     """Return the outline of the configuration that begins in `file`. Raises OSError."""
-    http = [inner for one in _read(file, file.parent, ()) if one.name == "http" for inner in one.block]
-    upstreams = {name: one.block for one in http if one.name == "upstream" for name in one.words}
-    outline = WebOutline()
-    for server in (one.block for one in http if one.name == "server"):
-        names = [name for words in _values(server, "server_name") for name in words]
-        listens = _values(server, "listen") or [["80"]]
-        outline.add_site(names, (words[0] for words in listens if _NOT_HTTP.isdisjoint(words)), 80)
+    build = build or NginxBuild()
+    http = [inner for outer in _read(file, file.parent, ()) if outer.name == "http" for inner in outer.block]
+    main_logs = _own(http, "access_log") or [[build.access_log]]
+    outline = WebOutline(logs=[log for log in _logs(main_logs, {}, build.prefix) if "$" not in log.target])
+    for server in _blocks(http, "server"):
+        outline.sites.append(_site(server.block, main_logs, _own(http, "root"), build.prefix))
+    upstreams = {name: upstream.block for upstream in _blocks(http, "upstream") for name in upstream.words}
     for target, *_ in _values(http, *_PASSES):
         upstream = upstreams.get(re.split("[/$]", target.split("://", 1)[-1])[0], [])
         for address, *_ in _values(upstream, "server") or [[target]]:
             outline.add_backend(address)
+    outline.certificates = [absolute(path, file.parent) for path, *_ in _values(http, "ssl_certificate")]
     outline.caches_files = any(words != ["off"] for words in _values(http, "open_file_cache"))
     return outline
 
 
-def _values(block: list[_NginxDirective], *names: str) -> list[list[str]]:
+def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]], prefix: Path) -> VirtualHost:
+    site = VirtualHost([name.lower() for words in _own(server, "server_name") for name in words])
+    for place, *options in _own(server, "listen") or [["80"]]:
+        if "quic" not in options:
+            site.listen(place, 80, needs_proxy_header="proxy_protocol" in options)
+    variables = {"server_name": site.names[0].lstrip(".")} if site.names else {}
+    for name, *value in _own(server, "set"):
+        variables[name.lstrip("$")] = _filled("".join(value), variables)
+    # With the client's name in a path, each name of the site has its own file.
+    by_name = [variables | {"host": name, "http_host": name} for name in site.askable_names] or [variables]
+    logs = _own(server, "access_log") or main_logs
+    site.logs = _logs(logs, by_name[0], prefix)
+    locations = list(_locations(server))
+    logs = logs + [words for location in locations for words in _values(location.block, "access_log")]
+    all_logs = dict.fromkeys(log for known in by_name for log in _logs(logs, known, prefix))
+    site.part_logs = [log for log in all_logs if log not in site.logs]
+
+    roots = _own(server, "root") or main_root
+    part_roots: list[list[str]] = []
+    for location in locations:
+        folders = _own(location.block, "root", "alias")
+        if location.words[-1] == "/":
+            roots = folders or roots
+        elif location.words[0] != "=" and "well-known" not in location.words[-1]:  # Not error pages and tokens.
+            part_roots += folders
+        if _values(location.block, *_PASSES):
+            is_prefix = location.words[-1].startswith("/") and not location.words[0].startswith("~")
+            # `index` and `try_files` lead from / to named locations, regular expressions and /index.php.
+            site.passed.append(location.words[-1] if is_prefix and "index" not in location.words[-1] else "/")
+    site.root = next((absolute(_filled(path, by_name[0]), prefix) for path, *_ in roots), "")
+    site.part_roots = [absolute(_filled(path, by_name[0]), prefix) for path, *_ in part_roots]
+    return site
+
+
+def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Path) -> list[SiteLog]:
+    """Return the logs of these `access_log` directives."""
+    logs = []
+    for target, *parameters in directives:
+        if target == "off":
+            continue
+        options = {parameter.partition("=")[0] for parameter in parameters[1:]}  # The first is the format.
+        log = SiteLog(
+            target if target.startswith(_NO_FILES) else absolute(_filled(target, variables), prefix),
+            is_buffered="buffer" in options and "flush" not in options,
+            is_compressed="gzip" in options,
+            is_conditional="if" in options,
+        )
+        logs.append(log)
+    return logs
+
+
+def _filled(text: str, variables: Mapping[str, str]) -> str:
+    return _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), text)
+
+
+def _blocks(block: _Block, name: str) -> _Block:
+    return [directive for directive in block if directive.name == name and directive.block]
+
+
+def _locations(block: _Block) -> Iterator[_NginxDirective]:
+    for location in _blocks(block, "location"):
+        if location.words:
+            yield location
+            yield from _locations(location.block)
+
+
+def _own(block: _Block, *names: str) -> list[list[str]]:
+    """Return the arguments of these directives, where they stand in the block itself."""
+    return [directive.words for directive in block if directive.name in names and directive.words]
+
+
+def _values(block: _Block, *names: str) -> list[list[str]]:
     """Return the arguments of these directives, at any depth."""
-    own = [one.words for one in block if one.name in names and one.words]
-    return own + [words for one in block for words in _values(one.block, *names)]
+    return _own(block, *names) + [words for directive in block for words in _values(directive.block, *names)]
 
 
 def _read(pattern: Path, folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
     for path, text in included(pattern, parents):
-        tokens = (one for one in _TOKEN.findall(text) if not one.startswith("#"))
-        yield from _block(tokens, folder, (*parents, path))
+        yield from _block(_tokens(text), folder, (*parents, path))
+
+
+def _tokens(text: str) -> Iterator[str]:
+    """Yield words, braces and semicolons. A block of Lua comes as an empty one: its syntax is not nginx's."""
+    position = 0
+    directive = ""
+    while found := _TOKEN.search(text, position):
+        token, position = found[0], found.end()
+        if token.startswith("#"):
+            continue
+        yield token
+        if token == "{" and directive.endswith("_by_lua_block"):
+            position = _end_of_lua(text, position)
+            yield "}"
+        directive = "" if token in (";", "{", "}") else directive or token
+
+
+def _end_of_lua(text: str, start: int) -> int:
+    depth = 1
+    for found in _LUA_TOKEN.finditer(text, start):
+        depth += (found[0] == "{") - (found[0] == "}")
+        if not depth:
+            return found.end()
+    return len(text)
 
 
 def _block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:

@@ -8,25 +8,85 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from glob import glob
 from pathlib import Path
 
 _NAME = re.compile(r"([a-z0-9][a-z0-9_-]{0,62}\.)*[a-z][a-z0-9-]{0,62}")
 _LOOPBACK = re.compile(r"(?:\w+://)?(?:localhost|127\.[\d.]+|0\.0\.0\.0|\[::1\]):(\d+)")
+_PLACE = re.compile(r"(\[.*\]|[^:]+)(?::([0-9]{1,5}|\*))?")
 _EVERY_ADDRESS = ("*", "_default_", "0.0.0.0", "::")
 
 
 @dataclass(frozen=True, slots=True)
-class VirtualHost:
-    """A site, at one of the places where it listens."""
+class SiteListener:
+    """A place where a site listens."""
 
-    name: str
     address: str
     """Empty: every address."""
     port: int
     """0: every port."""
+    needs_proxy_header: bool = False
+    """It speaks the PROXY protocol, which a check does not."""
+
+
+@dataclass(frozen=True, slots=True)
+class SiteLog:
+    """An access log."""
+
+    target: str
+    """An absolute path. Or, as it is written, what names no single file: a pipe, syslog, a path with a variable."""
+    is_buffered: bool = False
+    """A line may wait for any time."""
+    is_compressed: bool = False
+    is_conditional: bool = False
+
+
+@dataclass(slots=True)
+class VirtualHost:
+    """A site: nginx's `server`, or Apache's `<VirtualHost>`."""
+
+    names: list[str] = field(default_factory=list)
+    """In lower case, and perhaps patterns."""
+    listeners: list[SiteListener] = field(default_factory=list)
+    logs: list[SiteLog] = field(default_factory=list)
+    """Its own, or those that it inherits. They all get the same requests."""
+    part_logs: list[SiteLog] = field(default_factory=list)
+    """Those of single locations, or of single names."""
+    root: str = ""
+    """The document root of its page /."""
+    part_roots: list[str] = field(default_factory=list)
+    """The folders of other locations."""
+    passed: list[str] = field(default_factory=list)
+    """The beginnings of the URL paths that it passes to an application. "/" if the page / may be among them."""
+
+    @property
+    def askable_names(self) -> list[str]:
+        """The names that a client can ask for, the plain ones first. A catch-all has none."""
+        plain = [name.strip(".") for name in self.names]
+        from_wildcards = [f"www{name[1:]}" for name in self.names if name.startswith("*.")]
+        found = (name for name in plain + from_wildcards if _NAME.fullmatch(name) and name != "localhost")
+        return list(dict.fromkeys(found))
+
+    @property
+    def name(self) -> str:
+        """The name by which it is asked; "" for a catch-all."""
+        return next(iter(self.askable_names), "")
+
+    def has_wildcard_for(self, host: str) -> bool:
+        """Whether a name such as `*.example.com` or `.example.com` fits `host`."""
+        return any(fnmatchcase(host, f"*{name}" if name.startswith(".") else name) for name in self.names)
+
+    def listen(self, place: str, usual_port: int, *, needs_proxy_header: bool = False) -> None:
+        """Add a place that has an address, a port, or both. A Unix socket is left out."""
+        if found := _PLACE.fullmatch(f"*:{place}" if place.isdecimal() else place):
+            address = found[1].strip("[]")
+            port = usual_port if found[2] in (None, "*") else int(found[2])
+            listener = SiteListener("" if address in _EVERY_ADDRESS else address, port, needs_proxy_header)
+            if listener not in self.listeners:
+                self.listeners.append(listener)
 
 
 @dataclass(slots=True)
@@ -34,20 +94,13 @@ class WebOutline:
     """A web server's sites, and what they pass requests to."""
 
     sites: list[VirtualHost] = field(default_factory=list)
+    logs: list[SiteLog] = field(default_factory=list)
+    """Those that a site gets if it names none."""
     sockets: list[str] = field(default_factory=list)
     """Its backends on this node: the path of a Unix socket, or the number of a TCP port."""
+    certificates: list[str] = field(default_factory=list)
     caches_files: bool = False
     """Its own workers keep code or open files, so they need a reload when the site changes."""
-
-    def add_site(self, names: Iterable[str], places: Iterable[str], usual_port: int) -> None:
-        """Add a site under its first name that a client can ask for. A place has an address, a port, or both."""
-        plain = (one.lower().strip(".") for one in names)
-        name = next((one for one in plain if _NAME.fullmatch(one) and one != "localhost"), "")
-        for place in places if name else ():
-            if found := re.fullmatch(r"(\[.*\]|[^:]+)(?::(\d+|\*))?", f"*:{place}" if place.isdecimal() else place):
-                address = found[1].strip("[]")
-                port = usual_port if found[2] in (None, "*") else int(found[2])
-                self.sites.append(VirtualHost(name, "" if address in _EVERY_ADDRESS else address, port))
 
     def add_backend(self, target: str) -> None:
         """Add the socket of an address or URL, if that is on this node."""
@@ -70,3 +123,8 @@ def included(pattern: Path, parents: Sequence[str]) -> Iterator[tuple[str, str]]
 def unquoted(word: str) -> str:
     """Return `word` without the quotes around it."""
     return word[1:-1] if word.startswith(("'", '"')) else word
+
+
+def absolute(path: str, folder: Path) -> str:
+    """Return a path of the configuration, which starts at `folder` if it is relative. An unknown start stays."""
+    return path if path.startswith("$") else os.path.normpath(folder / re.sub("^/+", "/", path))

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
-from farmd.base.phrases import in_bytes, listed
+from farmd.base.phrases import in_bytes, listed, some_of
 from farmd.compat.balance import maybe_too_old
 from farmd.config.edit import Append, Set, edit
 from farmd.config.farm.values import FarmConfig, Member
@@ -24,6 +24,7 @@ from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.config.module.reader import MODULE_FILE, parse_module
+from farmd.config.module.schema import MAX_ACCESS_LOGS
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
 from farmd.config.shared_paths import SharedPath, overlap
 from farmd.config.toml_text import inline, tables
@@ -81,10 +82,13 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     if tables(found.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM:
         is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
         old = await maybe_too_old(nodes) if is_managed else []
+        logs = None
         if name in sharing.WEB_SERVERS:
-            reloads = await _propose_sites(data, name, config, old)
-            await _propose_shared(data, sharing.proposed(name, found.unit, reloads), found.unit, config, nodes)
-        _propose_balance(data, found, config, old)
+            sites = await _propose_sites(data, name, config, old)
+            logs = sites.access_logs
+            shared = sharing.proposed(name, found.unit, sites.reloads, sites.roots)
+            await _propose_shared(data, shared, sites.roots, found.unit, config, nodes)
+        _propose_balance(data, found, logs, config, old)
     if wanted.image:
         await refuse_unfit_image(wanted.image, found.directories[0])
     if wanted.other:
@@ -120,8 +124,8 @@ def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
     return next((module for module in config.modules if names.intersection(module.services)), None)
 
 
-async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> list[str]:
-    """Add a web server's backends and the checks of its sites to a plan. Returns the reloads for the sites' files."""
+async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> website.SiteProposal:
+    """Add a web server's backends and the checks of its sites to a plan. Returns all that is proposed for them."""
     planned = parse_module(data["text"], Path(name, MODULE_FILE))
     found = await website.propose(name, planned, config)
     data["notes"] += found.notes
@@ -130,20 +134,34 @@ async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Seq
             f"sites get no checks and reloads of their own, because farmd on {listed(old)} is older or does not "
             "answer. When all servers run this release, add the module again"
         )
-        found = website.SiteProposal(found.services)
+        found = replace(found, checks=[], reloads=[])
     services = Set(("services",), [*found.services, *planned.services])
     data["text"] = edit(data["text"], services, *(Append(("check",), one) for one in found.checks), file=MODULE_FILE)
-    return found.reloads
+    return found
 
 
-def _propose_balance(data: PlanData, found: catalogue.ModulePlan, config: FarmConfig, old: Sequence[str]) -> None:
-    """Let a new module follow load, unless there are `old` members, which could not read the keys for that."""
-    if _module_of(found.unit, config):
-        return
-    settings: dict[str, object] = {"balance": Balance.LOAD.value}
-    if found.access_logs:
-        settings["access_log"] = list(found.access_logs)
-    if old:
+def _propose_balance(
+    data: PlanData, found: catalogue.ModulePlan, logs: Sequence[str] | None, config: FarmConfig, old: Sequence[str]
+) -> None:
+    """Let a new module follow load, unless there are `old` members, which could not read the keys for that.
+
+    `logs` are those that the application's configuration names. Without them, a new module gets the usual ones.
+    """
+    module = _module_of(found.unit, config)
+    settings: dict[str, object] = {} if module else {"balance": Balance.LOAD.value}
+    named = [str(path) for path in module.access_logs] if module else []
+    if logs is None:
+        logs = () if module else found.access_logs
+    new = [path for path in logs if path not in named]
+    room = MAX_ACCESS_LOGS - len(named)
+    if new[:room]:
+        settings["access_log"] = named + new[:room]
+    if new[room:]:
+        data["notes"].append(
+            f"a module follows {MAX_ACCESS_LOGS} logs at most, so farmd leaves out {some_of(new[room:])}. "
+            "Let those sites write to a common log as well, and name that with `farmctl module edit`"
+        )
+    if old and settings:
         lines = listed([f"`{key} = {inline(value)}`" for key, value in settings.items()])
         data["notes"].append(
             f"shares will not follow load, because farmd on {listed(old)} is older or does not answer. "
@@ -154,16 +172,27 @@ def _propose_balance(data: PlanData, found: catalogue.ModulePlan, config: FarmCo
 
 
 async def _propose_shared(
-    data: PlanData, proposed: Sequence[SharedPath], unit: str, config: FarmConfig, nodes: ClusterNodes
+    data: PlanData,
+    proposed: Sequence[SharedPath],
+    roots: Collection[str],
+    unit: str,
+    config: FarmConfig,
+    nodes: ClusterNodes,
 ) -> None:
-    """Add shared paths to a plan. For a module that has some already, only those are planned."""
+    """Add shared paths to a plan. For a module that has some already, only those and new `roots` are planned."""
     if (module := _module_of(unit, config)) and (own := {one.path for one in module.shared}):
         data["text"] = sharing.with_shared(data["text"], [one for one in proposed if one.path in own])
-        return
+        proposed = [one for one in proposed if one.path in roots]
     taken = [one.path for one in config.shared] + [
         d for one in config.modules if one.pair for d in one.pair.directories
     ]
     free = [one for one in proposed if not any(overlap(Path(one.path), Path(t)) for t in taken)]
+    for root in roots:
+        if inner := [path for path in taken if Path(root) in Path(path).parents]:
+            data["notes"].append(
+                f"farmd does not share {root}, because {listed(inner)} in it is shared or mirrored already. "
+                "Keep the rest the same on all nodes"
+            )
     if not (shared := await asyncio.to_thread(lambda: [one for one in free if Path(one.path).is_dir()])):
         return
     answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([one.path for one in shared])

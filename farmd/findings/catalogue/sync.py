@@ -123,6 +123,10 @@ SYNC_INVALID = refusal(
     "`{command}` rejects the new version on {me}: {said}",
     _NOTHING + ". Fix that, and publish again",
 )
+SYNC_LACKS_CERTIFICATE = SYNC_INVALID.variant(
+    remedy=_NOTHING + ". If {me} lacks a certificate that certbot got on another node, run `farmctl certbot -d NAME "
+    '--keep` on that one, and publish again. See "A site that has a certificate" in `farmctl help https-website`',
+)
 SYNC_EXCLUSION_LOST = refusal(
     "sync-exclusion-lost",
     "{path}",

@@ -64,11 +64,11 @@ def test_settings_and_scripts_stay_and_the_new_port_is_shown(folder):
     assert [line[1:] for line in shown[2:] if line.startswith(("+", "-"))] == HTTPS.splitlines()
 
 
-def test_the_balance_stays_and_only_a_named_access_log_is_added(folder):
+def test_the_balance_stays_and_found_and_named_access_logs_are_added(folder):
     (folder / "module.toml").write_text(f'access_log = "/ours"\n{OURS}')
-    shown = add(folder, plan=f'balance = "load"\naccess_log = "/usual"\n{PLAN}', access_logs=("/named", "/ours"))
+    shown = add(folder, plan=f'balance = "load"\naccess_log = "/found"\n{PLAN}', access_logs=("/named", "/ours"))
 
-    assert (folder / "module.toml").read_text() == f'access_log = ["/ours", "/named"]\n{OURS}{HTTPS}'
+    assert (folder / "module.toml").read_text() == f'access_log = ["/ours", "/found", "/named"]\n{OURS}{HTTPS}'
     assert 'only with balance = "load"' in shown[-1]
 
 
@@ -93,12 +93,13 @@ def test_a_new_port_is_only_for_the_named_vip_and_its_check_gets_a_free_name():
     assert module.checks[-1].name == "port-443"
 
 
-def test_only_a_module_without_shared_paths_gets_the_planned_ones():
+def test_a_planned_path_is_shared_unless_a_part_of_it_is_already():
     planned = f'{PLAN}\n[[shared]]\npath = "/var/www"\n'
-    ours = planned.replace("/var/www", "/srv/www")
+    ours = planned.replace("/var/www", "/var/www/shop")
+    new_root = '\n[[shared]]\npath = "/srv/blog"\n'
 
     assert extended(PLAN, planned, FILE) == planned
-    assert extended(ours, planned, FILE) == ours
+    assert extended(ours, planned + new_root, FILE) == ours + new_root
 
 
 SITE = '\n[[check]]\nhttp = "http://192.0.2.77/"\nhost = "shop.example"\nname = "shop"\n'

@@ -41,9 +41,11 @@ def planned(tmp_path, monkeypatch):
     real_survey = web_server.survey
 
     async def survey(*arguments):
-        """Two of the sites count as listening everywhere."""
+        """All sites but one count as listening everywhere."""
         outline = (await real_survey(*arguments)).outline
-        outline.sites[:2] = [replace(one, address="") for one in outline.sites[:2]]
+        for site in outline.sites:
+            address = "192.0.2.9" if site.name == "inner.example" else ""
+            site.listeners = [replace(listener, address=address) for listener in site.listeners]
         return web_server.WebSurvey(outline, {"php-fpm": False, "docker": False, "app": True})
 
     async def run(version="0.7.0", has=()):
