@@ -3,7 +3,7 @@
 #ifndef FARM_OUTCOMES_H
 #define FARM_OUTCOMES_H
 
-#include "deadlines.h"
+#include "waits.h"
 
 static union farm_wait_key key_of(const struct farm_wait *wait)
 {
@@ -45,6 +45,7 @@ static int mark_late(struct farm_meter *meter, struct farm_wait *wait, uint64_t 
 		__sync_fetch_and_or(&meter->outcomes[place / FARM_WORD_BUCKETS],
 				    late << place % FARM_WORD_BUCKETS * FARM_OUTCOMES);
 		meter->has_outcomes[place / FARM_BUCKETS] = 1;
+		meter->overdue[place / FARM_BUCKETS] += late >> (FARM_LATE + FARM_DEADLINES - 1);
 	}
 	return waited_us < FARM_WATCHED_US;
 }
@@ -59,6 +60,7 @@ static int farm_meter_scan(struct farm_meter *meter, uint64_t now_us, uint8_t *g
 {
 	int found = 0;
 
+	memset(meter->overdue, 0, sizeof(meter->overdue));
 	meter->is_due[meter->samples++ % FARM_STRIPES] = 1; // each in its turn, so that old waits expire
 	for (int stripe = 0; stripe < FARM_STRIPES; stripe++) {
 		int is_due = 0;
@@ -76,6 +78,33 @@ static int farm_meter_scan(struct farm_meter *meter, uint64_t now_us, uint8_t *g
 			groups[found++] = group;
 	}
 	return found;
+}
+
+// Lists the groups whose clients have connected or sent data since the previous call, and returns their number.
+static int farm_meter_active(struct farm_meter *meter, uint8_t *groups)
+{
+	int found = 0;
+
+	for (int group = 0; group < FARM_GROUPS; group++) {
+		if (take_flag(&meter->is_active[group]))
+			groups[found++] = group;
+	}
+	return found;
+}
+
+// A connection's slot; NULL if it has none. Ports are in host order.
+static struct farm_wait *farm_meter_find(struct farm_meter *meter, const struct farm_hash *key,
+					 const struct farm_address *client, uint16_t client_port,
+					 const struct farm_address *vip, uint16_t vip_port)
+{
+	uint64_t hash = wait_hash(key, *client, htons(client_port), *vip, htons(vip_port));
+	struct farm_wait *home = &meter->waits[home_of(hash)];
+
+	for (struct farm_wait *wait = home; wait < home + WAYS; wait++) {
+		if (key_of(wait).tag == tag_of(hash))
+			return wait;
+	}
+	return NULL;
 }
 
 // Moves a group's outcomes into FARM_OUTCOMES bitmaps of buckets. Returns whether there were any.
@@ -121,6 +150,7 @@ static struct farm_traffic farm_meter_sum(const void *by_cpu, uint32_t cpus)
 		sum.bytes_in += one->bytes_in;
 		sum.bytes_out += one->bytes_out;
 		sum.resets += one->resets;
+		sum.statuses += one->statuses;
 		sum.errors += one->errors;
 		sum.waited_us += one->waited_us;
 		for (int step = 0; step < FARM_WAIT_STEPS; step++)

@@ -327,6 +327,7 @@ enum farm_meter_limit {
 	FARM_WAIT_STEPS = 15,
 	FARM_DEADLINES = 7,
 	FARM_FIRST_DEADLINE_US = 32000,
+	FARM_PAUSE_US = 900000,	   // whoever speaks again after such a pause does not take turns
 	FARM_WATCHED_US = 2300000, // the last deadline, and time for a sample to see it pass
 	FARM_EXPIRY_US = 600000000,
 };
@@ -343,9 +344,11 @@ enum farm_outcome_bit {
 // Before FARM_DOUBTFUL a slot only remembers its connection until another one needs it.
 enum farm_wait_state {
 	FARM_IDLE,
-	FARM_GREETED,  // the server has answered TLS's ClientHello
-	FARM_UNSEEN,   // the client got a SYN-ACK that did not pass the egress program
-	FARM_DOUBTFUL, // what the server has sent is probably not the answer
+	FARM_GREETED,	// the server has answered TLS's ClientHello
+	FARM_UNSEEN,	// the client got a SYN-ACK that did not pass the egress program
+	FARM_STREAMING, // the two ends do not take turns, as on a WebSocket. That lasts as long as the connection
+	FARM_MAY_WAIT,	// the same, and the client has spoken last
+	FARM_DOUBTFUL,	// what the server has sent is probably not the answer
 	FARM_WAITS_SYN,
 	FARM_WAITS_HELLO,
 	FARM_WAITS_ANSWER,
@@ -373,9 +376,11 @@ struct farm_meter {
 	struct farm_wait waits[FARM_WAITS];
 	__u64 outcomes[FARM_PLACES / FARM_WORD_BUCKETS]; // since the previous sample
 	__u8 has_outcomes[FARM_GROUPS];
+	__u8 is_active[FARM_GROUPS];	// a client has connected or sent data
 	__u8 is_due[FARM_STRIPES];	// a wait in it may have a deadline to pass
 	__u8 is_unseen[FARM_RULE_ROOM]; // by rule: nothing has left since a connection was FARM_UNSEEN
 	__u64 sampled_us;		// from here on only user space writes
+	__u32 overdue[FARM_GROUPS];	// requests that have passed the last deadline since the previous sample
 	__u32 samples;
 	__u32 is_off;
 };
@@ -386,6 +391,7 @@ struct farm_traffic {
 	__u64 bytes_in;
 	__u64 bytes_out;
 	__u64 resets;
+	__u64 statuses;
 	__u64 errors;
 	__u64 waited_us;
 	__u64 answers[FARM_WAIT_STEPS];

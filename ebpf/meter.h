@@ -5,14 +5,12 @@
 #define FARM_METER_H
 
 #include <linux/udp.h>
-#include "deadlines.h"
 #include "payload.h"
 #include "sockets.h"
+#include "waits.h"
 
 enum meter_constant {
 	WAITS_MASK = FARM_WAITS - 1,
-	NO_SLOT = FARM_WAITS,
-	WAYS = 4,		// slots in which a connection may be: one cache line
 	FLIGHT_BYTES = 1 << 24, // sequence numbers that are further apart belong to different connections
 	NO_TICKET_YET = 1,	// see farm_wait_key.greeting
 	ONE_MORE_TICKET = 2,	// the client has sent data after what may have been the first of two
@@ -134,24 +132,21 @@ static __always_inline void store_key(__u32 slot, union farm_wait_key key)
 		*is_due = 1;
 }
 
-static __always_inline __u64 stir(__u64 hash, __u64 word)
+static __always_inline int is_stream(union farm_wait_key key)
 {
-	hash = (hash ^ word) * 0x9e3779b97f4a7c15ULL;
-	return hash ^ hash >> 32;
+	return key.state == FARM_STREAMING || key.state == FARM_MAY_WAIT;
 }
 
 // Fills in `home` and `tag`. Returns the connection's slot, or NO_SLOT.
 __noinline __u32 farm_find_wait(struct metered *m)
 {
-	__u64 hash = active_table()->hash.factors[0];
+	__u64 hash;
 
 	if (!m)
 		return NO_SLOT;
-	hash = stir(stir(hash, m->p.client.words[0]), m->p.client.words[1]);
-	hash = stir(hash, (__u32)m->p.client_port << 16 | m->p.vip_port);
-	hash = stir(hash, m->p.vip_address.words[0] ^ m->p.vip_address.words[1]);
-	m->home = hash & (FARM_WAITS - WAYS);
-	m->tag = hash >> 48 ?: 1;
+	hash = wait_hash(&active_table()->hash, m->p.client, m->p.client_port, m->p.vip_address, m->p.vip_port);
+	m->home = home_of(hash);
+	m->tag = tag_of(hash);
 	for (int i = 0; i < WAYS; i++) {
 		if (key_at(m->home + i).tag == m->tag)
 			return m->home + i;
@@ -187,15 +182,19 @@ __noinline int farm_begin_wait(const struct metered *m, __u32 slot, __u32 state,
 	const struct farm_table *t = active_table();
 	union farm_wait_key key = {.since_us = meter_now_us(), .state = state, .greeting = greeting};
 	const struct farm_rule *rule;
+	volatile __u8 *is_active;
 	__u32 place;
 
 	if (!m)
 		return 0;
+	rule = &t->rules[m->rule & (FARM_RULE_ROOM - 1)];
+	is_active = &farm_meter.is_active[rule->group & (FARM_GROUPS - 1)];
+	if (!*is_active)
+		*is_active = 1;
 	if (slot == NO_SLOT)
 		slot = farm_spare_wait(m->home, key.since_us);
 	if (slot == NO_SLOT)
 		return 0;
-	rule = &t->rules[m->rule & (FARM_RULE_ROOM - 1)];
 	place = rule->group * FARM_BUCKETS + bucket_of(t, &m->p, rule->affinity);
 	wait_at(slot)->sequence = m->sequence;
 	wait_at(slot)->whose = m->rule * FARM_PLACES + place;
@@ -212,6 +211,14 @@ static __always_inline __u32 greeting_after_request(union farm_wait_key key)
 	return key.greeting > ONE_MORE_TICKET ? ONE_MORE_TICKET : 0;
 }
 
+// Whether the client's next data surely expects an answer. Of a connection without a slot nothing is known.
+static __always_inline int takes_turns(__u32 slot, union farm_wait_key key)
+{
+	if (slot == NO_SLOT || is_stream(key))
+		return 0;
+	return key.state != FARM_WAITS_ANSWER || (__u32)meter_now_us() - key.since_us < FARM_PAUSE_US;
+}
+
 // Notes data that the client has not sent before.
 static __always_inline void note_request(const struct metered *m, __u32 slot, union farm_wait_key key)
 {
@@ -221,8 +228,12 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 		farm_begin_wait(m, slot, FARM_WAITS_HELLO, NO_TICKET_YET);
 	else if (content == CONTENT_HANDSHAKE || (key.state == FARM_GREETED && may_be_finished(&m->data)))
 		farm_begin_wait(m, slot, FARM_IDLE, NO_TICKET_YET);
-	else if (content == CONTENT_DATA)
+	else if (content == CONTENT_DATA && takes_turns(slot, key))
 		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, greeting_after_request(key));
+	else if (content == CONTENT_DATA)
+		farm_begin_wait(m, slot, FARM_MAY_WAIT, 0);
+	else if (is_stream(key))
+		farm_begin_wait(m, slot, key.state, 0);
 	else if (slot != NO_SLOT && !is_among(SETTINGS_ACK_SIZES, m->data.bytes)) // it may cancel the request
 		farm_begin_wait(m, slot, FARM_IDLE, key.greeting);
 }
@@ -286,10 +297,10 @@ enum response {
 };
 
 // Records how a wait has ended. `word`: its key until now.
-__noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct farm_traffic *traffic)
+__noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct farm_traffic *traffic, __u64 now_us)
 {
 	union farm_wait_key key = {.word = word};
-	__u64 now_us = meter_now_us(), outcomes = 0, *marks;
+	__u64 outcomes = 0, *marks;
 	__u32 waited_us = (__u32)now_us - key.since_us, place = whose % FARM_PLACES, step = 0;
 
 	if (!traffic || waited_us > FARM_EXPIRY_US)
@@ -302,12 +313,14 @@ __noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct far
 		traffic->errors += response == FAILED;
 		outcomes = (deadlines_passed(waited_us) ^ ALL_DEADLINES) << FARM_IN_TIME;
 	}
-	if (response != NO_VERDICT)
-		outcomes |= 1 << (response == ANSWERED ? FARM_SERVED : FARM_FAILED);
 	// No sample has reported the deadlines of a doubtful wait.
 	outcomes |=
 	    deadlines_passed_within(waited_us, key.state == FARM_DOUBTFUL ? waited_us : now_us - farm_meter.sampled_us)
 	    << FARM_LATE;
+	if (key.state == FARM_MAY_WAIT) // it is neither late nor in time
+		outcomes = 0;
+	if (response != NO_VERDICT)
+		outcomes |= 1 << (response == ANSWERED ? FARM_SERVED : FARM_FAILED);
 	outcomes <<= place % FARM_WORD_BUCKETS * FARM_OUTCOMES;
 	marks = &farm_meter.outcomes[place / FARM_WORD_BUCKETS];
 	if (outcomes & ~*(volatile __u64 *)marks) {
@@ -317,12 +330,17 @@ __noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct far
 	return 0;
 }
 
-// The key of a connection after data from the server. `is_after`: the server had the whole request when it sent that.
-static __always_inline union farm_wait_key after_data(union farm_wait_key key, const struct payload *data, int is_after)
+// The key of a connection that takes turns, after data from the server. FARM_IDLE: nothing waits any more.
+// `is_after`: the server had the whole request when it sent the data.
+__noinline __u64 farm_after_data(__u64 word, const struct payload *data, __u32 is_after, __u32 status)
 {
-	__u32 record = record_bytes(data);
+	union farm_wait_key key = {.word = word};
 	int may_answer = is_after && (key.state == FARM_WAITS_ANSWER || key.state == FARM_DOUBTFUL);
+	__u32 record;
 
+	if (!data)
+		return word;
+	record = record_bytes(data);
 	if (key.state == FARM_WAITS_HELLO) {
 		key.state = FARM_GREETED;
 	} else if (key.greeting && may_be_ticket(record) && (data->bytes == record || data->bytes == 2 * record)) {
@@ -333,17 +351,59 @@ static __always_inline union farm_wait_key after_data(union farm_wait_key key, c
 		if (may_answer)
 			key.state = is_pair ? FARM_WAITS_ANSWER : FARM_DOUBTFUL;
 	} else if (may_answer) {
-		if ((key.greeting && data->bytes <= TLS_SETTINGS_BYTES) || farm_content_of(data) != CONTENT_DATA) {
+		if ((key.greeting && data->bytes <= TLS_SETTINGS_BYTES) || is_interim(status) ||
+		    farm_content_of(data) != CONTENT_DATA) {
 			key.state = FARM_DOUBTFUL;
 		} else {
 			key.state = FARM_IDLE;
 			key.greeting = 0;
 		}
 	}
-	return key;
+	return key.word;
+}
+
+// Follows data from the server. `is_after`: as above.
+__noinline int farm_follow_data(const struct metered *m, struct farm_traffic *traffic, __u32 slot, __u32 is_after)
+{
+	union farm_wait_key key = key_at(slot), next = key;
+	__u64 now_us = meter_now_us();
+	__u32 waited_us = (__u32)now_us - key.since_us, status;
+	int is_answer = 0;
+
+	if (!m || !traffic)
+		return 0;
+	status = farm_status_of(&m->data);
+	if (key.state == FARM_MAY_WAIT) {
+		if (is_after && !is_interim(status) && farm_content_of(&m->data) == CONTENT_DATA) {
+			is_answer = status || waited_us < FARM_PAUSE_US;
+			next.state = FARM_STREAMING;
+		}
+	} else if (key.state != FARM_STREAMING) {
+		next.word = farm_after_data(key.word, &m->data, is_after, status);
+	}
+	if (next.state == FARM_IDLE) {
+		// After a long wait, as of a long poll, the next one may be as long on a healthy node.
+		int is_long = waited_us >= (key.state == FARM_IDLE ? FARM_PAUSE_US : FARM_WATCHED_US);
+
+		is_answer = key.state != FARM_IDLE && (key.state != FARM_DOUBTFUL || !is_long || status);
+		if (is_long || (is_answer && status == HTTP_SWITCHING_PROTOCOLS))
+			next.state = FARM_STREAMING;
+		next.since_us = now_us;
+	}
+	if (next.word != key.word)
+		store_key(slot, next);
+	if (is_answer) {
+		traffic->statuses += !!status;
+		farm_end_wait(key.word, wait_at(slot)->whose, is_server_error(status) ? FAILED : ANSWERED, traffic,
+			      now_us);
+	} else if (key.state >= FARM_FIRST_WAITING && next.state < FARM_FIRST_WAITING) {
+		farm_end_wait(key.word, wait_at(slot)->whose, NO_VERDICT, traffic, now_us);
+	}
+	return 0;
 }
 
 // Follows a segment from the server. `has_sack`: it has no data, and reports a duplicate or a gap.
+// With a gap the application does not have the request yet, which is not its fault.
 __noinline int farm_follow_server(struct metered *m, struct farm_traffic *traffic, __u32 has_sack)
 {
 	__u32 slot = farm_find_wait(m), behind = FLIGHT_BYTES;
@@ -371,21 +431,20 @@ __noinline int farm_follow_server(struct metered *m, struct farm_traffic *traffi
 		if (m->flags & TCP_ACK && key.state >= FARM_FIRST_WAITING)
 			response = RESET;
 		next.state = FARM_IDLE;
-	} else if (has_sack || key.state == FARM_WAITS_SYN || key.state == FARM_UNSEEN ||
+	} else if ((has_sack && (__s32)behind > 0) || key.state == FARM_WAITS_SYN || key.state == FARM_UNSEEN ||
 		   behind + FLIGHT_BYTES >= 2 * FLIGHT_BYTES) {
-		next.state = FARM_IDLE;
+		next.state = is_stream(key) ? FARM_STREAMING : FARM_IDLE;
 	} else if (m->data.bytes) {
-		next = after_data(key, &m->data, (__s32)behind <= 0);
-		if (key.state != FARM_IDLE && next.state == FARM_IDLE)
-			response = is_server_error(&m->data) ? FAILED : ANSWERED;
+		farm_follow_data(m, traffic, slot, (__s32)behind <= 0);
+		next = key = key_at(slot);
 	}
 	if (m->flags & TCP_FIN)
 		next.state = FARM_IDLE;
 	if (next.word == key.word)
 		return 0;
 	store_key(slot, next);
-	if (response != NO_VERDICT || (key.state >= FARM_FIRST_WAITING && next.state < FARM_FIRST_WAITING))
-		farm_end_wait(key.word, wait_at(slot)->whose, response, traffic);
+	if (key.state >= FARM_FIRST_WAITING)
+		farm_end_wait(key.word, wait_at(slot)->whose, response, traffic, meter_now_us());
 	return 0;
 }
 

@@ -19,6 +19,7 @@ enum payload_constant {
 	TICKET_BLOCK_BYTES = 16,
 	TICKET_LEAST_BYTES = 79,
 	TICKET_MOST_BYTES = 2047,
+	HTTP_SWITCHING_PROTOCOLS = 101,
 	H2_HEADER_BYTES = 9,
 	H2_RST_STREAM = 3, // the types of control frames go from this one to the next
 	H2_WINDOW_UPDATE = 8,
@@ -98,12 +99,29 @@ static __always_inline int may_be_ticket(__u32 record)
 	return record >= TICKET_LEAST_BYTES && record <= TICKET_MOST_BYTES && !((record + 1) % TICKET_BLOCK_BYTES);
 }
 
-static __always_inline int is_server_error(const struct payload *data)
+// The status with which an answer in plain HTTP/1 begins; 0 for other data. Not inline, as farm_content_of().
+__noinline __u32 farm_status_of(const struct payload *data)
 {
-	const __u8 *head = data->head;
+	const __u8 *head;
 
-	return head[9] == '5' && head[8] == ' ' && head[0] == 'H' && head[1] == 'T' && head[2] == 'T' &&
-	       head[3] == 'P' && head[4] == '/' && head[5] == '1' && head[6] == '.';
+	if (!data)
+		return 0;
+	head = data->head;
+	if (head[0] != 'H' || head[1] != 'T' || head[2] != 'T' || head[3] != 'P' || head[4] != '/' || head[5] != '1' ||
+	    head[6] != '.' || head[8] != ' ')
+		return 0;
+	return (head[9] & 0xf) * 100 + (head[10] & 0xf) * 10 + (head[11] & 0xf);
+}
+
+// Such as 100 Continue and 103 Early Hints.
+static __always_inline int is_interim(__u32 status)
+{
+	return status >= 100 && status < 200 && status != HTTP_SWITCHING_PROTOCOLS;
+}
+
+static __always_inline int is_server_error(__u32 status)
+{
+	return status >= 500 && status < 600;
 }
 
 #endif

@@ -22,12 +22,13 @@ def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> in
     extra_be = socket.htons(extra) if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
     packed = client.packed
     if len(packed) == 4:
-        return int(lib.farm_bucket_of_ipv4(_prepared(key), int.from_bytes(packed, "little"), extra_be))
-    return int(lib.farm_bucket_of_ipv6(_prepared(key), ffi.from_buffer("uint64_t[2]", packed), extra_be))
+        return int(lib.farm_bucket_of_ipv4(prepared(key), int.from_bytes(packed, "little"), extra_be))
+    return int(lib.farm_bucket_of_ipv6(prepared(key), ffi.from_buffer("uint64_t[2]", packed), extra_be))
 
 
 @lru_cache(maxsize=16)
-def _prepared(key: bytes) -> Any:
+def prepared(key: bytes) -> Any:
+    """Return the key as the C code takes it."""
     if len(key) != 16:
         raise ValueError(f"a SipHash key has 16 bytes, not {len(key)}")
     made = ffi.new("struct farm_hash *")

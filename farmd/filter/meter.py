@@ -5,12 +5,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
+from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.filter._libbpf import ffi, lib
+from farmd.filter.hash import prepared
 from farmd.filter.kernel import Map, open_pin
 from farmd.filter.waiting import newest
 from farmd.model.buckets import BITMAP_BYTES
+from farmd.model.rules import ClientConnection, mapped
 from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes, RuleTraffic
 
 
@@ -43,8 +46,22 @@ class TrafficMeter:
                     for step, deadline_ms in enumerate(DEADLINES_MS)
                 }
                 by_result = Outcomes(self._bitmap(lib.FARM_SERVED), self._bitmap(lib.FARM_FAILED))
-                samples[group] = GroupSample(by_deadline, by_result)
+                samples[group] = GroupSample(by_deadline, by_result, self._meter.overdue[group])
         return samples
+
+    def active_groups(self) -> set[int]:
+        """Return the groups whose clients have connected or sent data since the previous call. For the sampler."""
+        return set(self._groups[0 : lib.farm_meter_active(self._meter, self._groups)])
+
+    def is_asked(self, hash_key: bytes, connection: ClientConnection) -> bool | None:
+        """Return whether the client may be waiting for an answer now. None: the meter does not know the connection."""
+        wait = self._wait(hash_key, connection)
+        return bool(wait.key.state >= lib.FARM_MAY_WAIT) if wait else None
+
+    def forget(self, hash_key: bytes, connection: ClientConnection) -> None:
+        """Stop following a connection, so that a reset by farmd itself is no failure of the application."""
+        if wait := self._wait(hash_key, connection):
+            wait.key.word = 0
 
     def totals(self, rules: Iterable[int]) -> dict[int, RuleTraffic]:
         """Return the traffic of the rules with these indices. Raises KernelError."""
@@ -64,6 +81,12 @@ class TrafficMeter:
             self._memory.close()
             self._traffic.close()
 
+    def _wait(self, hash_key: bytes, connection: ClientConnection) -> Any:
+        client = ffi.from_buffer("struct farm_address *", mapped(connection.client))
+        vip = ffi.from_buffer("struct farm_address *", mapped(connection.vip))
+        key = prepared(hash_key)
+        return lib.farm_meter_find(self._meter, key, client, connection.client_port, vip, connection.vip_port)
+
     def _bitmap(self, outcome: int) -> int:
         return int.from_bytes(ffi.buffer(self._bitmaps + outcome * BITMAP_BYTES, BITMAP_BYTES)[:], "little")
 
@@ -82,6 +105,7 @@ class TrafficMeter:
             waiting=waiting,
             answers=tuple(total.answers),
             waited_us=total.waited_us,
+            statuses=total.statuses,
         )
         self._last[rule] = (by_cpu, traffic)
         return traffic

@@ -34,8 +34,9 @@ class AccessLog:
     def __init__(self, path: Path, own_addresses: Collection[bytes] = ()) -> None:
         """Requests from `own_addresses`, which are packed, are health checks and do not count."""
         self.path = path
+        self.requests = 0.0
         self.errors = 0.0
-        """The errors so far. Lines that `read` has skipped are taken to be like those that it has read."""
+        """Both count the clients' lines so far. Those that `read` has skipped are taken to be like the others."""
         self._own_addresses = own_addresses
         self._new_bytes = 0
         self.finding: Finding | None = None
@@ -133,6 +134,7 @@ class AccessLog:
             address, status = request
             if is_loopback(address) or address in self._own_addresses:
                 continue
+            self.requests += weight
             bit = 1 << (zlib.crc32(address) % BUCKETS)
             if status in _BAD:
                 bad |= bit

@@ -40,6 +40,8 @@ class RuleTraffic:
     """By response time: one count for each of `WAITS_MS`, and one for all slower answers."""
     waited_us: int = 0
     """The sum of the response times of `answers`."""
+    statuses: int = 0
+    """The `answers` in plain HTTP/1. Only of these does the kernel know whether they are errors."""
 
     def __add__(self, other: RuleTraffic) -> RuleTraffic:
         return self._plus(other, 1)
@@ -57,6 +59,7 @@ class RuleTraffic:
             self.waiting + sign * other.waiting,
             tuple(own + sign * count for own, count in zip(self.answers, other.answers, strict=True)),
             self.waited_us + sign * other.waited_us,
+            self.statuses + sign * other.statuses,
         )
 
     def as_data(self, service: str, seconds: float) -> ServiceTrafficData:
@@ -94,3 +97,5 @@ class GroupSample:
     """For each of `DEADLINES_MS`. Good: answered within it. Bad: it has passed, in this sample's time, unanswered."""
     by_result: Outcomes
     """Bad: a status from 500 to 599, or a reset instead of an answer. Good: any other answer, however late."""
+    overdue: int = 0
+    """The requests that have passed the last deadline. A connection has at most one in its life."""

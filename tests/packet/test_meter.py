@@ -24,7 +24,7 @@ from farmd.filter.meter import TrafficMeter
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.traffic import DEADLINES_MS, WAITS_MS, Outcomes
-from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, Rig, bucket_bit
+from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE_MAC, VIP4, VIP6, Rig, bucket_bit
 
 pytestmark = pytest.mark.root
 
@@ -32,7 +32,9 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: farm.example\r\n\r\n"
 REQUEST_END = 1000 + len(REQUEST)
 PAGE = b"HTTP/1.1 200 OK\r\nContent-Length: 200\r\n\r\n" + bytes(200)
 BUCKET = bucket_bit(CLIENT4)
+SACK = [("NOP", None), ("NOP", None), ("SAck", (1000, REQUEST_END))]
 PATIENCE_S = 60
+PAUSE_S = meter_module.lib.FARM_PAUSE_US / 1e6
 PORTS = itertools.count(2000)
 NGINX = """
 daemon off; master_process off; pid nginx.pid; events {{}}
@@ -60,9 +62,10 @@ class Node:
         self.meter.switch(is_on=False)
         self.meter.switch(is_on=True)
         self.meter.sample(())
-        self.before = self.meter.totals(range(1, 7))
         self.fence = self.keep(Program.get(rig.pin_dir / "fence"))
         self.port = next(PORTS)
+        self.send(flags="SA", ack=0)  # The made-up segments belong to this connection.
+        self.before = self.meter.totals(range(1, 7))
 
     def count(self, *names, rule=1):
         def value(total, name):
@@ -200,9 +203,9 @@ def test_a_status_of_500_and_a_reset_are_failures(node):
         lambda node: node.receive(flags="R"),
         lambda node: node.receive(b"\x17\3\3\0\x13" + bytes(19), seq=REQUEST_END),
         lambda node: node.send(flags="R"),
-        lambda node: node.send(flags="A", options=[("NOP", None), ("NOP", None), ("SAck", (1000, 1038))]),
+        lambda node: node.send(flags="A", ack=990, options=SACK),
     ],
-    ids=["fin", "reset", "close_notify", "unknown connection", "duplicate"],
+    ids=["fin", "reset", "close_notify", "unknown connection", "gap"],
 )
 def test_a_wait_can_end_without_a_result(node, end):
     node.receive(REQUEST)
@@ -218,11 +221,90 @@ def test_keepalives_and_retransmissions_are_no_requests(node):
     node.receive(b"\0", flags="A", seq=999)
     assert node.count("waiting", "bytes_in") == (0, 1)
     node.receive(REQUEST)
+    node.send(flags="A", options=SACK)  # The request has come twice.
     node.send(PAGE, ack=1000)  # It has crossed the request.
     assert node.count("waiting", "answers") == (1, 0)
     node.send(PAGE)
     node.receive(REQUEST)
     assert node.count("waiting", "answers") == (0, 1)
+
+
+def test_an_interim_status_is_no_answer(node):
+    client, server = node.pair()
+    say(client, server, REQUEST)
+    say(server, client, b"HTTP/1.1 100 Continue\r\n\r\n")
+    say(client, server, bytes(range(100)))
+    say(server, client, b"HTTP/1.1 103 Early Hints\r\n\r\n")
+    assert node.count("answers") == (0,)
+    say(server, client, PAGE.replace(b"200 OK", b"500 No"))
+    assert node.count("answers", "statuses", "errors") == (1, 1, 1)
+
+
+def heartbeat(client, server):
+    say(client, server, REQUEST)
+    say(server, client, b"welcome to a protocol that is not HTTP")
+    time.sleep(PAUSE_S)
+    say(server, client, b"ping")
+
+
+def upgrade(client, server):
+    say(client, server, REQUEST)
+    say(server, client, b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
+
+
+def one_way_message(client, server):
+    say(client, server, b"21.5 degrees")
+    time.sleep(PAUSE_S)
+
+
+def long_poll(client, server):
+    say(client, server, REQUEST)
+    time.sleep(meter_module.lib.FARM_WATCHED_US / 1e6)
+    say(server, client, PAGE)
+
+
+@pytest.mark.parametrize("begin", [heartbeat, upgrade, one_way_message, long_poll])
+def test_a_connection_whose_ends_do_not_take_turns_is_never_late(node, begin):
+    client, server = node.pair()
+    begin(client, server)
+    node.meter.sample(())
+    for _ in range(2):
+        say(client, server, b"this may expect no answer")
+        assert node.count("waiting") == (0,)
+        assert node.sample_after(3) == {}
+        say(server, client, PAGE.replace(b"200 OK", b"500 No"))
+        sample = node.meter.sample([0])[0]
+        assert (sample.by_result, set(sample.by_deadline.values())) == (Outcomes(bad=BUCKET), {Outcomes()})
+
+
+def test_a_kept_connection_takes_turns_however_long_it_rests(node):
+    client, server = node.pair()
+    say(client, server, REQUEST)
+    say(server, client, PAGE)
+    time.sleep(PAUSE_S)
+    say(client, server, REQUEST)
+    sample = node.sample_after(3)[0]
+    assert (sample.by_deadline[2048].bad, sample.overdue) == (BUCKET, 1)
+
+
+def test_an_unknown_connection_is_never_late(node):
+    node.port = next(PORTS)
+    node.receive(REQUEST)
+    assert node.sample_after(3) == {}
+    assert (node.meter.active_groups(), node.meter.active_groups()) == ({0}, set())
+
+
+@pytest.mark.parametrize("vip", [VIP4, VIP6])
+def test_the_meter_says_whether_a_client_waits(node, vip):
+    client, server = node.pair(vip)
+    address, port, *_ = client.getsockname()
+    connection = ClientConnection(ip_address(address), port, ip_address(vip), 80)
+    say(client, server, REQUEST)
+    assert node.meter.is_asked(KEY, connection) is True
+    say(server, client, PAGE)
+    assert node.meter.is_asked(KEY, connection) is False
+    node.meter.forget(KEY, connection)
+    assert node.meter.is_asked(KEY, connection) is None
 
 
 def test_a_syn_that_finds_the_accept_queue_full_is_late(node):
@@ -236,6 +318,7 @@ def test_a_syn_that_finds_the_accept_queue_full_is_late(node):
 
 
 def test_a_replayed_syn_is_one_connection(node):
+    node.port = next(PORTS)
     for _ in range(2):
         node.send(flags="SA")
     assert node.count("connections") == (1,)
@@ -281,6 +364,7 @@ def test_long_polls_make_room_and_expire(node):
     memory[: 16 * slots] = (
         struct.pack("=IHBBII", since_us, 1, meter_module.lib.FARM_WAITS_ANSWER, 0, 0, 1 << 19) * slots
     )
+    node.send(flags="SA", ack=0)
     node.receive(REQUEST)
     node.send(PAGE)
     assert node.count("waiting", "answers") == (slots - 1, 1)

@@ -120,6 +120,13 @@ class LoadBalancing(Controller):
             found[self._config.groups[group].name] += round(log.errors)
         return found
 
+    def logged_requests(self) -> Counter[str]:
+        """Return the clients' requests that the access logs have shown so far, by the name of their group."""
+        found = Counter[str]()
+        for group, log in self._logs:
+            found[self._config.groups[group].name] += round(log.requests)
+        return found
+
     def forget(self, groups: Collection[int]) -> None:
         """Give these groups their whole share: what is known of them was another release's."""
         self._restarted.update(groups)
