@@ -2,7 +2,7 @@
 """Finds the client and the status in a line of an access log. Pure.
 
 Clients choose the user name, the request and the headers. Servers escape quotes and line ends in those, so a status is
-known by its place: after the first quoted field, or at the top level of a JSON object.
+known by its place: after the first quoted field, after HAProxy's timers, or at the top level of a JSON object.
 """
 
 from __future__ import annotations
@@ -16,6 +16,17 @@ _COMMON = re.compile(
     r'(?:(?:- )?"" )?'  # Apache writes an empty user name so.
     r'[^"]*"(?<=\] ")[^"]*" ([0-9]{3})(?: |$)'
 )
+_HAPROXY = re.compile(
+    r"([^ ]+):[0-9]+ \[[^ ]+\] [^ ]+ [^ ]+/[^ ]+ "  # The client, the time, the frontend, and the server.
+    r"(?:[-+]?[0-9]+/){4}[-+]?[0-9]+ ([0-9]{3}) "
+)
+_SYSLOG = re.compile(
+    r"(?:<[0-9]+>)?(?:"
+    r"(?:[A-Z][a-z]{2} [ 0-9][0-9] [0-9:]{8}|[0-9]{4}-[^ ]+) (?:[^ ]+ )?[\w.@-]+(?:\[[0-9]+\])?: +"
+    r"|1 (?:[^ ]+ ){5}- "  # RFC 5424
+    r")|<[0-9]+>"
+)
+"""What syslog puts before a message: a priority, or the time, the host and the program."""
 _JSON = json.JSONDecoder(strict=False)
 _CLIENT_KEYS = ("client_ip", "remote_ip", "remote_addr")
 _MAPPED = bytes(10) + b"\xff\xff"
@@ -27,8 +38,10 @@ _AROUND = " \t\r\0\xef\xbb\xbf"
 def parse_line(line: str) -> tuple[bytes, int] | None:
     """Return the client's packed address and the status of a line in Latin-1; None if it is not understood."""
     line = line.strip(_AROUND)
+    if header := _SYSLOG.match(line):
+        line = line[header.end() :]
     try:
-        client, status = _json_fields(line) if line.startswith("{") else _common_fields(line)
+        client, status = _json_fields(line) if line.startswith("{") else _text_fields(line)
         return _packed(client), int(status)
     except (ValueError, OSError, RecursionError):
         return None
@@ -39,19 +52,24 @@ def is_loopback(address: bytes) -> bool:
     return address[0] == 127 if len(address) == 4 else address == _LOOPBACK6
 
 
-def _common_fields(line: str) -> tuple[str, str]:
+def _text_fields(line: str) -> tuple[str, str]:
+    if found := _HAPROXY.match(line):
+        return found[1], found[2]
     if "\\" in line:
         line = line.replace("\\\\", "_").replace('\\"', "_")
     if (found := _COMMON.match(line)) is None:
         raise ValueError("not the common log format")
     first, second, status = found.groups()
-    return first if second == "-" else second, status
+    return (first if second == "-" else second).rpartition(",")[2], status  # Traefik writes X-Forwarded-For there.
 
 
 def _json_fields(line: str) -> tuple[str, str]:
     if "\\" in line:
         line = line.replace("\\x", "\\u00")  # Without escape=json, nginx writes \x22.
     entry, _ = _JSON.raw_decode(line)
+    if "DownstreamStatus" in entry:  # Traefik
+        clients = str(entry.get("ClientHost") or entry.get("ClientAddr"))
+        return clients.rpartition(",")[2].strip(), str(entry["DownstreamStatus"])
     request = entry.get("request")
     for table in (entry, request) if isinstance(request, dict) else (entry,):
         for key in _CLIENT_KEYS:
