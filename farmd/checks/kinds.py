@@ -19,8 +19,8 @@ from farmd.checks.process import ProcessCheck
 from farmd.checks.redis import RedisCheck
 from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
-from farmd.checks.tcp import DatabaseProbe, TcpCheck
-from farmd.config.module.values import CheckKind, ModuleCheck
+from farmd.checks.tcp import DatabaseProbe, TcpCheck, TlsCheck
+from farmd.config.module.values import TLS, CheckKind, ModuleCheck
 
 _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck, "redis": RedisCheck}
 
@@ -34,6 +34,8 @@ def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     host, port = check.endpoint()
     if not check.speaks:
         return TcpCheck(around.reached(host), port, check.timeout_s)
+    if check.speaks == TLS:
+        return TlsCheck(around.reached(host), port)
     return _SPEAKING[check.speaks](around.reached(host), port, from_afar=around.from_afar)
 
 

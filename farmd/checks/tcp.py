@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import socket
 import ssl
 from contextlib import suppress
 from ipaddress import ip_address
 
 from farmd.base.errors import reason
+from farmd.base.net import tls
 from farmd.base.net.tcp_probe import refusal
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host.net.listeners import listeners
@@ -50,6 +52,24 @@ async def _addresses(host: str) -> list[str]:
         return [str(ip_address(host))]
     found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     return [str(address[0]) for *_, address in found]
+
+
+class TlsCheck(ModuleProbe):
+    """Makes a TLS handshake. The kernel accepts connections also for a server that hangs, but cannot do this."""
+
+    def __init__(self, host: str, port: int) -> None:
+        self._host = host
+        self._port = port
+
+    async def poll(self) -> str:
+        """Says that the server answers. An alert is an answer: it may want a site's name, or a client's certificate."""
+        try:
+            _, writer = await asyncio.open_connection(self._host, self._port, ssl=tls.unchecked())
+            hang_up(writer)
+        except OSError as error:
+            if not (isinstance(error, ssl.SSLError) and re.search("ALERT|^TLSV1_", error.reason or "")):
+                raise _failure(self._host, self._port, error) from None
+        return f"{self._host}:{self._port} speaks TLS"
 
 
 class DatabaseProbe(ModuleProbe):

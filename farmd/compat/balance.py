@@ -9,15 +9,15 @@ from contextlib import suppress
 from farmd.base.errors import FarmError
 from farmd.daemon.runtime.peers import ClusterNodes
 
-_OLD_VERSIONS = tuple(f"0.{minor}." for minor in range(7))
 _WAIT_S = 8.0
 _RETRY_S = 0.5
 
 
-async def maybe_too_old(nodes: ClusterNodes) -> list[str]:
-    """Return the other members that run an older release, or do not answer: those may have missed an upgrade."""
+async def maybe_too_old(nodes: ClusterNodes, needs_minor: int = 7) -> list[str]:
+    """Return the other members that run a release before 0.`needs_minor`, or may: they do not answer."""
+    old_versions = tuple(f"0.{minor}." for minor in range(needs_minor))
     versions = await asyncio.gather(*(_version(nodes, node) for node in nodes.others))
-    return [node for node, one in zip(nodes.others, versions, strict=True) if not one or one.startswith(_OLD_VERSIONS)]
+    return [node for node, one in zip(nodes.others, versions, strict=True) if not one or one.startswith(old_versions)]
 
 
 async def _version(nodes: ClusterNodes, node: str) -> str:

@@ -26,9 +26,10 @@ from farmd.base.phrases import listed
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
+from farmd.checks.tcp import TlsCheck
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.mirror.reader import overlap
-from farmd.config.module.values import MIRROR_PORT, ModuleMode
+from farmd.config.module.values import MIRROR_PORT, TLS, ModuleMode
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.files import (
     DATA_NOT_CERTAIN,
@@ -55,6 +56,7 @@ from farmd.modules import discovery
 _FOLDER = Path(__file__).parent / "ready"
 _POLL_S = 2.0
 _NAMES = "53/udp"
+_WEB_PORTS = {"80/tcp", "443/tcp", "443/udp"}
 _USUAL_HTTPS = r'http = "https://([\d.]+|\[.*\])/"'
 _OWN_NAME = "localhost"
 """Most name servers know this name, whatever else they know."""
@@ -272,7 +274,9 @@ async def plan(
     settings = _settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
-    logs = tuple(entry.access_logs.get(unit.removesuffix(".service"), ()))
+    # HAProxy may stand before a database, and then logs no status.
+    is_web = not _WEB_PORTS.isdisjoint(ports) or any(check.startswith("http") for check in checks)
+    logs = tuple(entry.access_logs.get(unit.removesuffix(".service"), ())) if is_web else ()
     return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit, logs)
 
 
@@ -489,7 +493,7 @@ def _spoken(vip: Address, port: str, speaks: str) -> str:
 
 
 async def _check(vip: Address, port: str, notes: list[str]) -> str:
-    """The check for a port: a DNS question, else a page if one answers now, else a connection. "": no check."""
+    """The check for a port: a DNS question, else a page, a TLS handshake or a connection. "": no check."""
     if port == _NAMES:
         return await _name_check(vip, notes)
     number = port.partition("/")[0]
@@ -501,6 +505,11 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
         except (CheckFailed, TimeoutError):
             continue
         return f'http = "{scheme}://{place.removesuffix(usual)}/"'
+    with suppress(CheckFailed, TimeoutError):
+        async with asyncio.timeout(_POLL_S):
+            await TlsCheck("127.0.0.1", int(number)).poll()
+        notes.append(f"port {number} has no page at / to check, so farmd only checks its TLS handshake")
+        return _spoken(vip, port, TLS)
     notes.append(f"port {number} has no page at / to check, so farmd only checks that it accepts connections")
     return f'tcp = "{place}"'
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from farmd.config.edit import Append, Set, edit, values_of
 from farmd.config.module.reader import MODULE_FILE, parse_module
-from farmd.config.module.values import CheckKind, ModuleConfig, ModuleRule
+from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleRule
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.operations import MODULE_EXISTS
 
@@ -30,6 +30,10 @@ def extended(text: str, plan: str, file: Path) -> str:
     # They start after the others: appending keeps the comments in the list.
     edits += [Append(("services",), unit) for unit in new.services if not _has_unit(old, unit)]
     edits += _new_in_shared(old, new)
+    handshakes = {check.target for check in new.checks if check.speaks == TLS}
+    for i, table in enumerate(values_of(text).get("check", ())):
+        if table.get("tcp") in handshakes and "speaks" not in table:
+            edits.append(Set(("check", i, "speaks"), TLS))
     for table in planned.get("shared", ()):
         if not any(overlap(Path(table["path"]), Path(shared.path)) for shared in old.shared):
             edits.append(Append(("shared",), table))

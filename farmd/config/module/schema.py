@@ -215,7 +215,7 @@ class CheckTable(Table):
     timeout: Duration | None = None
     rise: Annotated[int, Field(ge=1, le=100)] = 1
     fall: Annotated[int | None, Field(ge=1, le=100)] = None
-    speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis"))] = ""
+    speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis", "tls"))] = ""
     host: Annotated[str, PlainValidator(_host)] = ""
     status: Annotated[int | None, Field(ge=100, le=599)] = None
     text: str | None = None

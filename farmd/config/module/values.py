@@ -18,6 +18,8 @@ from urllib.parse import urlsplit
 from farmd.config.shared_paths import SharedPath
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
 
+TLS = "tls"
+"""What a `tcp` check speaks if it is not a database's protocol."""
 MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
@@ -149,7 +151,7 @@ class ModuleCheck:
     fall: int = 3
     """Bad looks in a row until the resource is down. The node gives its clients away at the first one."""
     speaks: str = ""
-    """tcp: `postgresql` if such a server must answer; "": a connection is enough."""
+    """tcp: `postgresql` or `tls` if such a server must answer; "": a connection is enough."""
     status: int | None = None
     """http: the status that is right; None: 200 to 399."""
     text: str | None = None

@@ -18,6 +18,7 @@ from farmd.base.net.codec import to_json
 from farmd.base.net.tcp_probe import refusal
 from farmd.base.phrases import in_bytes, listed, some_of
 from farmd.compat.balance import maybe_too_old
+from farmd.compat.handshake import drop_unknown_handshakes
 from farmd.config.edit import Append, Set, edit
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.mirror.reader import size
@@ -79,9 +80,14 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
     found = await catalogue.plan(name, wanted, config.me.name, ports, free)
     data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
     data["lease_ms"] = config.timing.lease_ms
-    if tables(found.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM:
-        is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
-        old = await maybe_too_old(nodes) if is_managed else []
+    is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
+    is_farm = tables(found.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM
+    # Together: each waits long for a member that is away.
+    async with asyncio.TaskGroup() as tasks:
+        if is_managed:
+            tasks.create_task(drop_unknown_handshakes(data, nodes))
+        old = await maybe_too_old(nodes) if is_managed and is_farm else []
+    if is_farm:
         logs = None
         if name in sharing.WEB_SERVERS:
             sites = await _propose_sites(data, name, config, old)
@@ -101,7 +107,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         ids = await owner_ids(nodes, wanted.other, found.directories, [found.unit])
         keys = {"user_ids": ids.users, "group_ids": ids.groups}
         edits = [Set((key,), value) for key, value in keys.items() if value]
-        data["text"] = edit(found.text, *edits, file=MODULE_FILE)
+        data["text"] = edit(data["text"], *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
         if not _module_of(found.unit, config):
             _propose_drills(data, wanted.other, await maybe_too_old(nodes))

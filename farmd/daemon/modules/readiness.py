@@ -20,7 +20,7 @@ from farmd.base.files.owners import is_lent, to_local, user_id
 from farmd.base.net.tcp_probe import refusal
 from farmd.client import module_path
 from farmd.config.mirror.reader import address
-from farmd.config.module.values import ModuleConfig
+from farmd.config.module.values import TLS, ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.network.firewall import is_silence
@@ -101,7 +101,8 @@ class PairReadiness(Controller):
         """The folders outside of the mirror in which this server had data at the last check."""
         self._validation_error: Finding | None = None
         """What was wrong with the application's settings at the last check."""
-        self._needs_links = bool(config.pair and config.pair.works_in) or any(one.speaks for one in config.checks)
+        is_database = any(check.speaks not in ("", TLS) for check in config.checks)
+        self._needs_links = bool(config.pair and config.pair.works_in) or is_database
         """A database needs what its links lead to. In a file share or a volume, any user may make a link."""
         self._config, self._mirrors, self._nodes, self._peer, self._emit_about = config, mirrors, nodes, peer, emit
 

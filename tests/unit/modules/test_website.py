@@ -2,11 +2,13 @@
 """What `module add nginx` proves of each site. nginx is real, and so is the survey of its configuration."""
 
 import asyncio
+import os
 import shutil
+import signal
 import socket
 import subprocess
 import tempfile
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,6 +17,7 @@ import pytest
 
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
+from farmd.checks.tcp import TlsCheck, connect, hang_up
 from farmd.config.module.reader import parse_module
 from farmd.host import web_server
 from farmd.modules import website
@@ -29,9 +32,8 @@ APPLICATION = "location / { proxy_pass http://127.0.0.1:APP; }"
 SHOP = "listen HTTPS ssl; server_name shop.test;"
 
 
-def has_workers(pid):
-    """Until then, nginx may be rewriting its command line."""
-    return bool(Path(f"/proc/{pid}/task/{pid}/children").read_text())
+def workers_of(pid):
+    return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
 
 
 class Server:
@@ -51,7 +53,7 @@ class Server:
             sites = sites.replace(word, str(value))
         nginx = self._start(sites)
         async with asyncio.timeout(30):
-            while not (self.folder / "pid").exists() or not has_workers(nginx.pid):
+            while not workers_of(nginx.pid):  # Until then, it may be rewriting its command line.
                 assert nginx.poll() is None
                 await asyncio.sleep(0.02)
         outline = web_server.outline_of("nginx", nginx.pid)
@@ -65,6 +67,15 @@ class Server:
         await website._prove_sites(proposal, survey, planned, config)
         proposal.access_logs = [path.removeprefix(f"{self.folder}/") for path in proposal.access_logs]
         return proposal
+
+    @contextmanager
+    def frozen(self):
+        (worker,) = workers_of(int((self.folder / "pid").read_text()))
+        os.kill(worker, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(worker, signal.SIGCONT)
 
     def _start(self, sites):
         (self.folder / "site.pem").write_bytes(subprocess.check_output(CERTIFICATE.split(), stderr=subprocess.DEVNULL))
@@ -148,6 +159,19 @@ async def test_a_catch_all_that_refuses_needs_no_note(server):
     proposal = await server.propose("server { listen HTTP; listen HTTPS ssl; return 444; }")
 
     assert (proposal.checks, proposal.notes) == ([], [])
+
+
+@pytest.mark.parametrize("setting", ["", "ssl_reject_handshake on;"])
+async def test_a_handshake_notices_a_frozen_server_whose_kernel_still_accepts(server, setting):
+    await server.propose(f"server {{ listen HTTP; listen HTTPS ssl; {setting} return 444; }}")
+    assert "speaks TLS" in await TlsCheck(VIP, server.https).poll()
+    with pytest.raises(CheckFailed):
+        await TlsCheck(VIP, server.http).poll()
+
+    with server.frozen():
+        hang_up((await connect(VIP, server.https))[1])
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(TlsCheck(VIP, server.https).poll(), 0.5)
 
 
 @pytest.mark.parametrize(

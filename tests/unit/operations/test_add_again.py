@@ -120,6 +120,13 @@ def test_a_new_site_brings_its_check_service_and_reload_once(ours, reload):
     assert extended(text, PLAN + SHARED, FILE) == text
 
 
+def test_a_plain_connection_to_a_tls_port_becomes_a_handshake():
+    ours = f'{NGINX}\n[[rule]]\nport = 443\n\n[[check]]\ntcp = "192.0.2.77:443"\n'
+    planned = f'{ours}speaks = "tls"\n'
+
+    assert extended(ours, planned, FILE) == extended(planned, ours, FILE) == planned
+
+
 def test_a_site_whose_check_was_changed_gets_no_second_one():
     ours = PLAN + SITE.replace('77/"', '77/health"')
 

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """When the plan of a ready module follows load."""
 
+import asyncio
+import ssl
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -13,6 +15,7 @@ from farmd.config.module import sharing
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import plan
 from farmd.host import systemd
+from farmd.joining.certificates import make_authority, make_server
 from farmd.model.module_options import ReadyOptions
 from farmd.revisions.files import AUTHORITY
 from tests.unit.config.samples import FARM
@@ -33,10 +36,10 @@ def planned(tmp_path, monkeypatch):
     monkeypatch.setattr(balance, "_RETRY_S", 0)
     (tmp_path / AUTHORITY).touch()
 
-    async def run(name, unit, answers):
+    async def run(name, unit, answers, port="443/udp"):
         nodes = SimpleNamespace(others=["south"], call=AsyncMock(side_effect=answers))
         config = reader.parse(FARM, tmp_path / "farm.toml")
-        data = await plan.plan(name, ReadyOptions("192.0.2.100", unit, ("443/udp",)), config, nodes)
+        data = await plan.plan(name, ReadyOptions("192.0.2.100", unit, (port,)), config, nodes)
         return parse_module(data["text"], tmp_path / "module.toml"), data
 
     return run
@@ -47,6 +50,26 @@ async def test_a_web_server_names_the_logs_of_its_distribution(planned, name, un
     module, _ = await planned(name, f"{unit}.service", [AWAY, status("0.10.0")])
 
     assert (module.balance, {str(log.parent) for log in module.access_logs}) == ("load", {f"/var/log/{unit}"})
+
+
+@pytest.mark.parametrize(("port", "logs"), [("443/udp", ["/var/log/haproxy.log"]), ("514/udp", [])])
+async def test_haproxy_names_its_log_if_it_serves_the_web(planned, port, logs):
+    module, _ = await planned("haproxy", "", [status("0.7.0")], port)
+
+    assert list(map(str, module.access_logs)) == logs
+
+
+@pytest.mark.parametrize(("version", "speaks"), [("0.8.0", "tls"), ("0.7.0", "")])
+async def test_a_tls_port_without_a_page_gets_a_handshake_if_all_members_know_that(planned, tmp_path, version, speaks):
+    (tmp_path / "pem").write_text("".join(make_server(*make_authority("web"), "web", "127.0.0.1")))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "pem")
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=tls) as server:
+        port = server.sockets[0].getsockname()[1]
+        module, data = await planned("farm", "mail", [status(version)] * 2, f"{port}/tcp")
+
+    assert [check.speaks for check in module.checks if check.kind == "tcp"] == [speaks]
+    assert ("south is older" in data["notes"][-1]) == (not speaks)
 
 
 @pytest.mark.parametrize(("name", "setting"), [("farm", "load"), ("light", "fixed")])
