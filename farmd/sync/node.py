@@ -6,16 +6,15 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_id, utc_text
-from farmd.base.errors import FarmError, reason_and_file
+from farmd.base.errors import reason_and_file
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
@@ -34,6 +33,8 @@ from farmd.sync.store import PathStore, VersionLedger
 from farmd.sync.versions import NO_VERSION, PeerVersions
 
 _SHOWN = 20
+_RECENT_COPIES = 4
+"""So many of a path's folders in `kept` may be from the last switch. What they have is not set aside again."""
 _VIEW_S = 3.0
 """farmd sends the view each second. An older one may be wrong."""
 
@@ -182,10 +183,14 @@ class SyncNode:
         """What makes the files of a version here."""
         return TreeExtractor(version, tree.path, self.me, tree.live.patterns, count)
 
-    def tidy(self, tree: SharedTree) -> None:
-        """Finish or undo what the last transaction has begun, also after a power cut. Raises FarmError."""
+    def tidy(self, tree: SharedTree) -> list[wire.PeerStep]:
+        """Finish or undo what the last transaction has begun, also after a power cut.
+
+        Returns the steps of `set_aside`. Raises FarmError.
+        """
         if not tree.is_untidy and os.path.isdir(tree.store.folder):
-            return
+            return []
+        steps = []
         tree.is_untidy = True
         with self.failing(tree.path):
             tree.store.settle()
@@ -196,23 +201,26 @@ class SyncNode:
                 record = self.ledger[tree.path]
             current = self.current(tree)
             if record.unswitched and current and tree.live.loss(record) != "unmounted":
-                self._finish_switch(tree, current, record.unswitched)
-            self.clear_stage(tree)
+                steps += self._finish_switch(tree, current, record.unswitched)
+            steps += self.clear_stage(tree)
             if record.version and not record.since_ns:  # Only now: to remove a hard link changes the file's ctime.
                 self.ledger.update({tree.path: {"since_ns": time.time_ns()}}, must=False)
             if tree.has_switched and current:
                 tree.live.refresh(current, self.ledger[tree.path].since_ns, after_switch=True)
         tree.is_untidy, tree.has_switched = bool(self.ledger[tree.path].unswitched and record.version), False
+        return steps
 
-    def _finish_switch(self, tree: SharedTree, current: Manifest, unswitched: Changes) -> None:
+    def _finish_switch(self, tree: SharedTree, current: Manifest, unswitched: Changes) -> list[wire.PeerStep]:
         live = tree.live
         live.locate()
+        steps = []
         if todo := inverted(compare(current, live.real, unswitched, live.patterns)):
-            self.clear_stage(tree)
+            steps = self.clear_stage(tree)
             files = self.extractor(tree, current)
             tree.stage.build(todo, files)
-            tree.stage.switch(files, partial(self.keep_displaced, tree))
-        self.ledger.update({tree.path: {"unswitched": {}}})
+            tree.stage.switch(files)
+        self.ledger.update({tree.path: {"unswitched": {}, "since_ns": 0}})
+        return steps
 
     def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
         """Bring `tree.live.local` up to date. Raises FarmError."""
@@ -270,17 +278,13 @@ class SyncNode:
             copying.copy(root, folder, there, tree.path, tree.live.patterns)
         return folder
 
-    def keep_displaced(self, tree: SharedTree, displaced: Path, lost: Changes) -> None:
-        """Keep what was written just before a switch replaced it."""
-        with suppress(FarmError):
-            self.emit_kept(tree, lost, self.keep(tree, displaced, lost))
-
     @contextmanager
     def _kept_folder(self, tree: SharedTree, root: Path, names: Changes) -> Iterator[Path]:
         """A new folder with the directories above `names`. After the block it is durable; after an error, gone."""
         top = Path(self.settings.kept)
         top.mkdir(0o700, exist_ok=True)
-        folder = top / f"{utc_text().replace(':', '')}-{tree.live.place.name}"
+        while (folder := top / f"{utc_text().replace(':', '')}-{tree.live.place.name}").exists():
+            time.sleep(0.001)
         folder.mkdir(0o700)
         try:
             trees.copy_directories(root, folder, directories_of(names))
@@ -293,32 +297,60 @@ class SyncNode:
                 trees.remove(top, folder.name)
             raise
 
-    def clear_stage(self, tree: SharedTree) -> None:
-        """Remove the stage, but none of the excluded entries that a switch has displaced."""
-        self.set_aside(tree)
+    def clear_stage(self, tree: SharedTree, release: Manifest | None = None) -> list[wire.PeerStep]:
+        """Remove the stage, after `set_aside`."""
+        steps = self.set_aside(tree, release)
         tree.stage.clear()
+        return steps
 
-    def set_aside(self, tree: SharedTree) -> dict[str, Any]:
-        """Move the excluded entries that have lost their place to a new folder. Returns the event's data, if any."""
-        with tree.stage.stranded() as (root, names):
-            if not names:
-                return {}
-            entries = dict.fromkeys(names, ChangeKind.ADDED)
-            with self._kept_folder(tree, root, entries) as folder:
-                if is_copied := not trees.can_move(root, folder):
-                    copying.copy(root, folder, entries, tree.path, ())
-            data = {"path": tree.path, "names": some_names(names), "kept": str(folder)}
-            text = f"excluded files in {tree.path} have lost their place: {data['names']}; they are kept in {folder}"
-            self.emit("sync.set_aside", text, data)
-            for name in names:
-                if is_copied:
-                    trees.remove(root, name)
-                else:
-                    trees.move(root, folder, name)  # It needs no room, and an upload under way ends there.
-            trees.flush(folder, directories_of(entries))
-        return data
+    def set_aside(self, tree: SharedTree, release: Manifest | None = None) -> list[wire.PeerStep]:
+        """Move to `kept` what a switch has displaced, and exists nowhere else. Returns the steps that say where it is.
 
-    def emit_kept(self, tree: SharedTree, lost: Changes, folder: Path | None, *, why: str = "") -> None:
+        `release`: the files of a deployment that is being undone. Its source still has them.
+        """
+        steps = []
+        with tree.stage.displaced() as root:
+            if root is None:
+                return []
+            if names := tree.stage.stranded(root):
+                with self._moving_to_kept(tree, root, names) as folder:
+                    data = {"path": tree.path, "names": some_names(names), "kept": str(folder)}
+                    lost = f"excluded files in {tree.path} have lost their place: {data['names']}"
+                    self.emit("sync.set_aside", f"{lost}; they are kept in {folder}", data)
+                steps.append(wire.PeerStep("set-aside", data))
+            if names := self._unsaved(tree, root, release):
+                with self._moving_to_kept(tree, root, names) as folder:
+                    self.emit_kept(tree, names, folder)
+                steps.append(wire.PeerStep("kept", {"path": tree.path, "count": len(names), "folder": str(folder)}))
+        return steps
+
+    def _unsaved(self, tree: SharedTree, displaced: Path, release: Manifest | None) -> list[str]:
+        """Return what programs have written to the displaced files, as far as no other copy exists."""
+        record = self.ledger[tree.path]
+        if not record.version or (record.since_ns and not record.unswitched):
+            return []  # No switch has begun, so the stage holds only copies from the store.
+        versions = [tree.store.manifest(record, version) for version in record.history[-2:]]
+        top = Path(self.settings.kept)
+        folders = sorted(top.iterdir()) if top.is_dir() else []
+        copies = [folder for folder in folders if folder.name.endswith(f"-{tree.live.place.name}")]
+        return tree.stage.unsaved(displaced, [release, *versions] if release else versions, copies[-_RECENT_COPIES:])
+
+    @contextmanager
+    def _moving_to_kept(self, tree: SharedTree, root: Path, names: Sequence[str]) -> Iterator[Path]:
+        """A new folder, to which these names move after the block. So a crash cannot move them unannounced."""
+        entries = dict.fromkeys(names, ChangeKind.ADDED)
+        with self._kept_folder(tree, root, entries) as folder:
+            if is_copied := not trees.can_move(root, folder):
+                copying.copy(root, folder, entries, tree.path, ())
+        yield folder
+        for name in names:
+            if is_copied:
+                trees.remove(root, name)
+            else:
+                trees.move(root, folder, name)  # It needs no room, and an upload under way ends there.
+        trees.flush(folder, directories_of(entries))
+
+    def emit_kept(self, tree: SharedTree, lost: Iterable[str], folder: Path | None, *, why: str = "") -> None:
         """Record that a version has overwritten changes."""
         where = f"; they are kept in {folder}" if folder else ""
         because = f", because {why}" if why else ""

@@ -2,7 +2,7 @@
 """Builds a version's changes beside the directory that programs use, and puts them in place. Raises OSError.
 
 No file in that directory is ever written: names are exchanged with those of the *stage*. The stage then holds what was
-displaced, and that may include excluded entries, of which no other copy exists.
+displaced. That may include excluded entries and what programs have written, of which no other copy exists.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import groupby
@@ -54,6 +54,8 @@ class VersionStage:
         self._units: list[str] = []
         """The names to exchange, in order."""
         self._exchanged: list[str] = []
+        self._linked: dict[str, int] = {}
+        """The inodes of the unchanged files that `build` has linked. They outlast the switch in the directory."""
         self._is_unused = False
         """This process has built the stage and not switched, so it holds only copies and links."""
 
@@ -110,6 +112,7 @@ class VersionStage:
                     if name not in replaced and not trees.is_directory(self._live.real, name):
                         with suppress(FileNotFoundError):
                             os.link(last, last, src_dir_fd=old, dst_dir_fd=new, follow_symlinks=False)
+                            self._linked[name] = os.lstat(last, dir_fd=new).st_ino
 
     def _link_targets(self, stage: Path, names: Iterable[str]) -> Iterator[tuple[str, str]]:
         """Yield the symbolic links among `names`, each with the name that it leads to."""
@@ -143,8 +146,8 @@ class VersionStage:
 
     # -- the switch -------------------------------------------------------------------------------------------------
 
-    def switch(self, files: TreeExtractor, keep: Callable[[Path, Changes], None]) -> None:
-        """Put the stage in place, durably. `keep` gets what was changed here since `build`, and is now displaced."""
+    def switch(self, files: TreeExtractor) -> None:
+        """Put the stage in place, durably."""
         real = self._live.real
         units = set(self._units)
         with private_folder(self._place(), make=False) as private:
@@ -155,8 +158,8 @@ class VersionStage:
             rest = sorted(name for name in self._todo.keys() - whole(self._todo) if not is_within(name, units))
             files.give_permissions(real, rest)
             trees.flush(real, rest)
-            with suppress(OSError):
-                self._rescue(stage, late, keep)
+            with suppress(OSError):  # `unsaved` finds what is left.
+                self._rescue(stage, late)
             with suppress(OSError):  # `stranded` tries again.
                 self._put_back(stage, partial(self._renamed, stage, self._todo, files.version))
 
@@ -196,24 +199,18 @@ class VersionStage:
         """Return the names of which a program still has an earlier version mounted."""
         return in_use.outdated_mounts(self._live.real, self._place() / _TREE)
 
-    def _rescue(self, displaced: Path, late: Changes, keep: Callable[[Path, Changes], None]) -> None:
-        """Lose nothing that was written between `build` and `switch`, such as an excluded file."""
+    def _rescue(self, displaced: Path, late: Changes) -> None:
+        """Put back what was written between `build` and `switch`, unless the version has taken its place."""
         real = self._live.real
         units = set(self._units)
         replaced = whole(self._todo)
-        lost = {}
         for name in whole(late):
             old = trees.about(displaced, name)
             new = trees.about(real, name)
             if old is None or not is_within(name, units) or (new is not None and os.path.samestat(old, new)):
                 continue
-            if is_within(name, replaced) or trees.is_directory(real, name):
-                if not trees.is_excluded(self._live.patterns, name):
-                    lost[name] = ChangeKind.CHANGED
-            else:
+            if not (is_within(name, replaced) or trees.is_directory(real, name)):
                 confined(partial(trees.move, displaced, real, name), displaced, real)
-        if lost:
-            keep(displaced, lost)
 
     def _put_back(self, displaced: Path, renamed: Callable[[str], str] = lambda _: "") -> list[str]:
         """Move displaced excluded entries into their directories, durably. Returns those that have no place."""
@@ -251,21 +248,59 @@ class VersionStage:
         return equal[0] if len(equal) == 1 else ""
 
     @contextmanager
-    def stranded(self) -> Iterator[tuple[Path, list[str]]]:
-        """The displaced tree, and the excluded entries in it that cannot go back. The others are put back first."""
+    def displaced(self) -> Iterator[Path | None]:
+        """The tree that a switch may have displaced, for `stranded` and `unsaved`. None if there is none."""
         self._live.follow_links()
         place = self._place()
         if self._is_unused or place.is_symlink() or not trees.is_directory(place, _TREE):
-            yield place, []
+            yield None
             return
         with private_folder(place, make=False) as private:
-            yield private / _TREE, self._put_back(private / _TREE)
+            yield private / _TREE
+
+    def stranded(self, displaced: Path) -> list[str]:
+        """Return the excluded entries that cannot go back. The others are put back first."""
+        return self._put_back(displaced)
+
+    def unsaved(self, displaced: Path, versions: Sequence[Manifest], copies: Sequence[Path]) -> list[str]:
+        """Return the files and links that are not in one of `versions`, in one of the trees `copies`, or still in use.
+
+        Sizes and times decide, since any write changes a file's time. Excluded entries do not count.
+        """
+        patterns = self._live.patterns
+        now_ns = time.time_ns()
+        suspects = {"": ChangeKind.CHANGED}
+        for version in versions:
+            found = compare(version, displaced, suspects, patterns, now_ns)
+            suspects = {name: kind for name, kind in found.items() if kind in (ChangeKind.ADDED, ChangeKind.CHANGED)}
+        unsaved = []
+        for name in trees.covered(displaced, suspects, patterns):
+            file = trees.about(displaced, name)
+            if file is None or not (stat.S_ISREG(file.st_mode) or stat.S_ISLNK(file.st_mode)):
+                continue
+            live = trees.about(self._live.real, name)
+            if self._linked.get(name) == file.st_ino or (live is not None and os.path.samestat(file, live)):
+                continue
+            if not any(_has_copy(folder, displaced, name, file) for folder in copies):
+                unsaved.append(name)
+        return unsaved
 
     def clear(self) -> None:
-        """Remove the stage, or after `switch` what it has displaced. Save what is `stranded` first."""
+        """Remove the stage, or after `switch` what it has displaced. Save what is `stranded` or `unsaved` first."""
         with SuppressGone():
             remove_private(self._place(), STAGE)
         self._is_unused = False
+        self._linked = {}
+
+
+def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool:
+    """Whether `folder` has a copy of the file or link `name` of `root`."""
+    copy = trees.about(folder, name)
+    if copy is None or (copy.st_mode, copy.st_size) != (file.st_mode, file.st_size):
+        return False
+    if stat.S_ISLNK(file.st_mode):
+        return os.readlink(folder / name) == os.readlink(root / name)
+    return copy.st_mtime_ns == file.st_mtime_ns
 
 
 def _needs_mount(old: int, new: int, name: str) -> bool:

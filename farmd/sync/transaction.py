@@ -48,6 +48,7 @@ from farmd.sync.peer_calls import NewVersion
 from farmd.sync.recording import TreeRecorder
 from farmd.sync.sandbox import confined, run_command
 from farmd.sync.versions import Version
+from farmd.sync.wire import PeerStep
 
 _REPORT_S = 1.0
 
@@ -230,10 +231,29 @@ class Transaction:
                 if plan.todo and (old := node.current(plan.tree)):
                     with suppress(OSError):  # `tidy` makes what is left from the store.
                         plan.tree.stage.switch_back(old)
-            for plan in switched:
-                node.tidy(plan.tree)
+            steps = [step for plan in switched for step in self._clear_release(plan)]
             failed = [plan.tree for plan in switched if node.reload(plan.tree)]
+        with suppress(FarmError):  # The caller may be gone. Events say the same.
+            self._report_all(steps)
         self._refuse_unreloaded(failed)
+
+    def _clear_release(self, plan: _PathPlan) -> list[PeerStep]:
+        """Remove a release that was switched back, but not what programs wrote to it. Returns where that is."""
+        node = self._node
+        steps = []
+        with suppress(FarmError, OSError):  # `tidy` tries again, but drops the release's manifest first.
+            steps += node.clear_stage(plan.tree, plan.manifest)
+        try:
+            steps += node.tidy(plan.tree)
+        except FarmError:
+            # If only the stage is left, as when `kept` is full, the old files are back and must be loaded.
+            if node.ledger[plan.tree.path].unswitched:
+                raise
+        return steps
+
+    def _report_all(self, steps: list[PeerStep]) -> None:
+        for step in steps:
+            self._report(step.step, **step.values)
 
     def commit(self) -> None:
         """Switch and reload. If this raises, the node is left with the old versions, or goes on to the new ones."""
@@ -264,7 +284,7 @@ class Transaction:
             tree.has_switched = True
             if plan.todo:
                 with node.failing(tree.path):
-                    tree.stage.switch(node.extractor(tree, plan.manifest), partial(node.keep_displaced, tree))
+                    tree.stage.switch(node.extractor(tree, plan.manifest))
             if plan.lost:
                 node.emit_kept(tree, plan.lost, plan.kept)
 
@@ -283,8 +303,8 @@ class Transaction:
             text = f"a program has mounted {data['names']} of {path}, and sees an earlier version until it is restarted"
             self._node.emit("sync.mount_outdated", text, data)
             self._report("mount-outdated", **data)
-        if plan.todo and (data := self._node.set_aside(plan.tree)):
-            self._report("set-aside", **data)
+        if plan.todo:
+            self._report_all(self._node.set_aside(plan.tree))
 
     def _fields(self, plan: _PathPlan) -> dict[str, Any]:
         """What the commit changes in the ledger."""
