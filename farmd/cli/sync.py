@@ -105,7 +105,7 @@ def history(session: Session) -> None:
             one["node"],
             one["by"],
             ", ".join(f"{path} ({count})" for path, count in one["paths"].items()),
-            " ".join(printable(one["note"]).split()),
+            " ".join(["(rejected)"] * one.get("is_rejected", False) + printable(one["note"]).split()),
         )
         for one in answer.data["versions"]
     ]
@@ -125,6 +125,7 @@ def rollback(
 ) -> None:
     """Publish the files of an earlier version as the next one.
 
+    Without VERSION it never goes to a version that farmd has rejected, and changes nothing right after such an undo.
     certbot's directory is left as it is, unless --path names it.
     """
     session.follow(

@@ -118,6 +118,11 @@ def is_confirmation(revision: Mapping[str, Any]) -> bool:
     return bool(revision["why"] == f"revision {revision['number'] - 1} is confirmed")
 
 
+def is_undo_note(note: str) -> bool:
+    """Whether a version of shared paths undoes a rejected one. Release 8c51dd8b stores and passes on only its note."""
+    return re.fullmatch(r"undoes \d+: check .+ failed on \S+", note) is not None
+
+
 def cause_from_peer(failure: str) -> str:
     """Why a pass or resync has failed on a mirror's other node, without the subject that this node's error repeats.
 

@@ -61,6 +61,8 @@ class VersionData(TypedDict):
     note: str
     paths: dict[str, int]
     """How many names it changed in each path. A directory that came or went counts once."""
+    is_rejected: NotRequired[bool]
+    """It broke a check, and farmd has undone it."""
 
 
 class SyncHistory(TypedDict):

@@ -98,6 +98,11 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
                 yield f"  and {more:,} more", "result"
         case "rewinding":
             yield f"{path} goes back to version {values['version']}", "result"
+        case "was-rejected":
+            yield f"version {values['version']} of {path} has broken a check before, and is not checked now", "warning"
+        case "undone-already":
+            undone = f"the last publication of {path} broke a check, and version {values['version']} has undone it"
+            yield f"{undone}. To go further back, name a version that `farmctl sync history` shows", "remark"
         case "copying":
             yield f"{node}: copying {path}, {in_bytes(values['bytes'])} so far", "progress"
         case "received":

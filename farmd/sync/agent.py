@@ -42,7 +42,7 @@ from farmd.sync.sandbox import in_thread
 from farmd.sync.serving import serve
 from farmd.sync.settings import SyncSettings
 from farmd.sync.upkeep import SyncUpkeep
-from farmd.sync.versions import Version
+from farmd.sync.versions import Version, rejected_in
 
 _KEPT_JOBS = 20
 _WAIT_S = 1.0
@@ -183,8 +183,11 @@ class SyncAgent:
 
     def _history(self) -> list[VersionData]:
         found: dict[Version, dict[str, int]] = {}
+        rejected: set[int] = set()
         for path in self._node.trees:
-            for one in self._node.ledger[path].history:
+            history = self._node.ledger[path].history
+            rejected.update(rejected_in(history))
+            for one in history:
                 found.setdefault(one, {})[path] = one.changes
         return [
             VersionData(
@@ -194,6 +197,7 @@ class SyncAgent:
                 by=one.by,
                 note=one.note,
                 paths=found[one],
+                is_rejected=one.at_ns in rejected,
             )
             for one in sorted(found, reverse=True)
         ]

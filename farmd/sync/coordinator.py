@@ -34,7 +34,7 @@ from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
 from farmd.sync.transaction import Transaction
-from farmd.sync.versions import Version, next_version
+from farmd.sync.versions import Version, next_version, rejected_in
 from farmd.sync.wire import SyncChannel
 
 _T = TypeVar("_T")
@@ -152,7 +152,9 @@ class CommitCoordinator:
 
     def next_version(self, tree: SharedTree, change_count: int) -> Version:
         """Return the version that this commit gives a path."""
-        return replace(self._node.pending, parent_ns=self._node.ledger[tree.path].version.at_ns, changes=change_count)
+        record = self._node.ledger[tree.path]
+        rejected = rejected_in(record.history)
+        return replace(self._node.pending, parent_ns=record.version.at_ns, changes=change_count, rejected_ns=rejected)
 
     def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
         """Add a path, which `transaction` has taken already."""

@@ -27,7 +27,7 @@ from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.peer_calls import RunChecks
 from farmd.sync.transaction import ReportStep
-from farmd.sync.versions import Version, version_at
+from farmd.sync.versions import Version, rejected_in, version_at, version_before
 
 _SHOWN = 1000
 _SIGNAL_S = 1.0
@@ -70,13 +70,13 @@ class Publication:
             version = self._node.pending
         raise self._undo(guarded, version, *broken)
 
-    def roll_back(self, only: Version | None = None) -> None:
-        """Make an earlier version the next one. With `only`, that must still be the current one."""
+    def roll_back(self, rejected: Version | None = None) -> None:
+        """Make an earlier version the next one. `rejected` has broken a check, and must still be the current one."""
         with self._all.locked():
-            if only and any(self._node.ledger[tree.path].version != only for tree in self._trees):
+            if rejected and any(self._node.ledger[tree.path].version != rejected for tree in self._trees):
                 raise SYNC_BUSY.error(me=self._node.me, work="a later version")
             for path, goal in self._goals().items():
-                self._rewind(self._node.trees[path], goal)
+                self._rewind(self._node.trees[path], goal, rejected)
             if self._all.prepare():
                 self._all.conclude(self._all.commit())
 
@@ -135,16 +135,19 @@ class Publication:
             raise NO_SUCH_VERSION.error(version=number, previous=not number, me=node.me)
         goals = {}
         for path, history in histories.items():
-            if not number:
-                goal = history[-1] if history[-1] < max(known) else next(iter(history[-2:-1]), None)
-            else:
+            if number:
                 goal = version_at(history, max(known).at_ns)
+            elif history[-1] < max(known):
+                goal = history[-1]
+            elif (goal := version_before(history)) == history[-1]:
+                self._all.is_stale(node.trees[path])
+                self._all.report("undone-already", path=path, version=history[-1].number)
             if goal is None:
                 raise NO_SUCH_VERSION.error(version=number, previous=not number, path=path, me=node.me)
             goals[path] = goal
         return {path: goal for path, goal in goals.items() if goal != histories[path][-1]}
 
-    def _rewind(self, tree: SharedTree, goal: Version) -> None:
+    def _rewind(self, tree: SharedTree, goal: Version, rejected: Version | None) -> None:
         node = self._node
         self._all.is_stale(tree)
         node.refresh(tree, scan=tree.live.is_blind)
@@ -153,7 +156,11 @@ class Publication:
         with node.failing(tree.path):
             changes = manifest.changes_since(tree.store.manifest(record, record.version))
         self._all.report("rewinding", path=tree.path, version=goal.number)
+        if goal.at_ns in rejected_in(record.history):
+            self._all.report("was-rejected", path=tree.path, version=goal.number)
         version = self._all.next_version(tree, len(changes))
+        if rejected:
+            version = replace(version, rejected_ns=(*version.rejected_ns, rejected.at_ns))
         version = replace(version, note=version.note or f"rollback to {self._request.version or goal.number}")
         self._all.transaction.take(tree, version, manifest)
         self._all.offer(tree, version, manifest)
@@ -189,7 +196,7 @@ class Publication:
         note = f"undoes {version.number}: check {failing['check']} failed on {name}"
         request = SyncRequest([tree.path for tree in guarded], note=note, by=self._request.by)
         try:
-            Publication(self._node, request, self._on_step).roll_back(only=version)
+            Publication(self._node, request, self._on_step).roll_back(rejected=version)
         except FarmError as error:
             return SYNC_NOT_UNDONE.error(cause=error.cause, **values)
         undone = SYNC_UNDONE.error(**values)

@@ -192,7 +192,8 @@ class Transaction:
     def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
         node = self._node
         tree = plan.tree
-        if plan.lost and not may_overwrite:
+        # What the application has written to a broken version must not keep that version in use.
+        if plan.lost and not (may_overwrite or plan.version.is_undo):
             kind = SYNC_FIRST_CONFLICT if is_first else SYNC_CONFLICT
             names = some_names(plan.lost)
             raise kind.error(path=tree.path, me=node.me, names=names, kept=node.settings.kept, accept="overwrite")

@@ -8,6 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Annotated
+
+from farmd.base.net.codec import SPARSE
+from farmd.compat.sentences import is_undo_note
+
+_MOST_REJECTED = 20
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -23,9 +29,17 @@ class Version:
     parent_ns: int = field(default=0, compare=False)
     """The `at_ns` of the path's version before this one."""
     changes: int = field(default=0, compare=False)
+    rejected_ns: Annotated[tuple[int, ...], SPARSE] = field(default=(), compare=False)
+    """The `at_ns` of the path's last versions that broke a check, and were undone. Each version passes them on, so a
+    node that has missed the undo learns of it."""
 
     def __bool__(self) -> bool:
         return bool(self.at_ns)
+
+    @property
+    def is_undo(self) -> bool:
+        """Whether farmd made it to undo the version before it."""
+        return self.parent_ns in self.rejected_ns or is_undo_note(self.note)
 
 
 NO_VERSION = Version()
@@ -63,6 +77,27 @@ def next_version(known: Iterable[Version], now_ns: int, node: str, by: str, note
 def is_bypassed(mine: Version, theirs: Iterable[Version]) -> bool:
     """Whether one of the later versions `theirs` was made without knowing of `mine`, as in a partition."""
     return any(one.parent_ns < mine.at_ns < one.at_ns for one in theirs)
+
+
+def rejected_in(history: Sequence[Version]) -> tuple[int, ...]:
+    """The `rejected_ns` that a path's versions know of together, oldest first."""
+    rejected: set[int] = set()
+    for version in history:
+        rejected.update(version.rejected_ns)
+        if version.is_undo:
+            rejected.add(version.parent_ns)
+    return tuple(sorted(rejected)[-_MOST_REJECTED:])
+
+
+def version_before(history: Sequence[Version]) -> Version | None:
+    """Where a rollback leads by default. None: this node has no such version.
+
+    After an undo that is the current version: the last publication is undone already, and nobody has asked for more.
+    """
+    if history[-1].is_undo:
+        return history[-1]
+    rejected = rejected_in(history)
+    return next((version for version in reversed(history[:-1]) if version.at_ns not in rejected), None)
 
 
 def version_at(history: Sequence[Version], at_ns: int) -> Version | None:

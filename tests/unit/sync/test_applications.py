@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import stat
 import subprocess
@@ -10,6 +11,7 @@ import subprocess
 import pytest
 
 from farmd.sync import publication, stage
+from farmd.sync.publication import Publication
 from tests.unit.sync.cluster import assert_equal, contents, refusal
 
 pytestmark = pytest.mark.root
@@ -104,3 +106,87 @@ def test_all_nodes_go_back_if_a_check_fails_afterwards_and_the_history_has_the_e
     assert contents(one.site) == before
     one.do("roll_back", version=2)
     assert (one.site / "index.html").read_text() == "broken on node2"
+
+
+@pytest.fixture
+def checked(make_cluster, monkeypatch):
+    """Three nodes with version 2, on which a page that says "broken" fails node2's check."""
+    monkeypatch.setattr(publication, "_RECOVERS_S", 0)
+    cluster = make_cluster(3)
+    one, two, _ = cluster.agents
+    two.checked = two.site / "index.html"
+    one.write("index.html", "good")
+    one.do()
+    return cluster
+
+
+def publish_broken(agent):
+    agent.write("index.html", "broken")
+    assert refusal(agent).finding == "sync-undone"
+
+
+def forget_rejections(agent):
+    """Leave its ledger as release 8c51dd8b writes it."""
+    agent.stop()
+    file = agent.home / "state/ledger.json"
+    ledger = json.loads(file.read_text())
+    assert [version.pop("rejected_ns", None) for version in ledger["paths"]["site"]["history"]][-1]
+    file.write_text(json.dumps(ledger))
+    view = agent.node.view
+    agent.start()
+    agent.node.view = view
+
+
+@pytest.mark.parametrize("is_old_ledger", [False, True])
+def test_a_rollback_after_an_undo_changes_nothing_on_any_node(checked, is_old_ledger):
+    publish_broken(checked.agents[0])
+
+    for agent in checked.agents:
+        if is_old_ledger:
+            forget_rejections(agent)
+        assert [step for step, *_ in agent.do("roll_back")] == ["undone-already", "unchanged"]
+
+    assert_equal(checked, 4)
+    assert (agent.site / "index.html").read_text() == "good"
+    assert ("was-rejected", "node3", {"path": "site", "version": 3}) in agent.do("roll_back", version=3)
+
+
+def test_a_node_that_has_missed_the_undo_does_not_roll_back_to_the_rejected_version(checked, monkeypatch):
+    one, two, three = checked.agents
+    undo = Publication._undo
+
+    def undo_without_node3(*arguments):
+        checked.view(one, two)
+        return undo(*arguments)
+
+    monkeypatch.setattr(Publication, "_undo", undo_without_node3)
+    publish_broken(one)
+    one.write("index.html", "better")
+    one.do()
+    checked.view(one, two, three)
+    three.upkeep.follow_others()
+    assert [version.number for version in three.node.ledger["site"].history] == [1, 2, 3, 5]
+
+    three.do("roll_back")
+
+    assert_equal(checked, 6)
+    assert (one.site / "index.html").read_text() == "good"
+
+
+def test_files_that_the_application_wrote_neither_prevent_an_undo_nor_get_lost(checked, monkeypatch):
+    one, two, _ = checked.agents
+    undo = Publication._undo
+
+    def write_and_undo(*arguments):
+        two.write("invoices/1001.pdf", "in the version's folder")
+        two.write("img/upload.jpg", "in an old folder")
+        return undo(*arguments)
+
+    monkeypatch.setattr(Publication, "_undo", write_and_undo)
+    one.write("invoices/template", "new")
+    publish_broken(one)
+
+    assert two.poll()["changes"] == [{"name": "img/upload.jpg", "kind": "added"}]
+    assert (two.site / "index.html").read_text() == "good"
+    (folder,) = [data["kept"] for kind, data in two.events if kind == "sync.overwritten"]
+    assert (two.home / folder / "invoices/1001.pdf").read_text() == "in the version's folder"
