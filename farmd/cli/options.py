@@ -15,7 +15,8 @@ import typer
 from farmd.cli.output import note, say
 from farmd.cli.session import ALL, VERBS, Session, on_all
 from farmd.cli.waiting import Waiting
-from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
+from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
+from farmd.model.rules import Affinity
 
 _COMPLETION_TIMEOUT_S = 0.2
 
@@ -122,6 +123,43 @@ def agree(question: str, *, default: bool = False) -> None:
         raise CONSENT_NEEDED.error() from None
     if not agreed:
         raise typer.Abort
+
+
+AffinityOption = Annotated[
+    str | None,
+    typer.Option(
+        "--affinity",
+        metavar="NAME",
+        help="What stays on one node: client-ip (each client, for sites that keep sessions on their nodes), "
+        "client-network, or client-ip-port (each connection)  [default: ask at a terminal]",
+    ),
+]
+
+
+def parse_affinity(text: str | None) -> Affinity | None:
+    """The value of `--affinity`, if it is given. Raises BadRequest."""
+    known = (Affinity.CLIENT_IP, Affinity.CLIENT_IP_PORT, Affinity.CLIENT_NETWORK)
+    if text is not None and text not in known:
+        raise BAD_AFFINITY.error(text=repr(text), known=list(map(str, known)))
+    return None if text is None else Affinity(text)
+
+
+def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
+    """Ask a person whether the site has sessions. None in a script, which is never asked."""
+    if yes or session.json or not sys.stdin.isatty():
+        return None
+    note(
+        "A site that keeps logins or carts in a node's memory or files needs each visitor to stay on one node. "
+        "Otherwise farmd can spread connections more evenly, and move them off a slow node."
+    )
+    try:
+        has_sessions = typer.confirm("Does the site keep sessions on its nodes?", default=True, err=True)
+    except typer.Abort as abort:
+        if not isinstance(abort.__context__, EOFError):
+            raise
+        note("")
+        return None  # A script with a terminal, as under `ssh -t`.
+    return Affinity.CLIENT_IP if has_sessions else Affinity.CLIENT_IP_PORT
 
 
 def _node_names(incomplete: str) -> list[str]:

@@ -12,7 +12,7 @@ from farmd.config.edit import Append, Remove, Set, edit, section_text, values_of
 from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.config.positions import Path
 from farmd.findings.catalogue.founding import NO_MEMBER_IN_FILE
-from farmd.model.rules import Address, Protocol, ServicePorts, ports_text
+from farmd.model.rules import Address, Affinity, Protocol, ServicePorts, ports_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,10 +34,11 @@ def first(
     gateway: Address | None,
     *,
     on_host: bool | None = None,
+    affinity: Affinity | None = None,
 ) -> str:
     """The farm.toml of a cluster that has only one server so far. `on_host` is for delivery external."""
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
-    served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one) for one in ports)
+    served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one, affinity) for one in ports)
     return f"""\
 # Written by `farmctl init`. Yours to change: `farmctl diff` names errors, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
@@ -63,15 +64,17 @@ def _vip(vip: Address, on_host: bool | None) -> str:
     return f"# The address that clients use.\n{table}{setting:<35}# {meaning}\n\n"
 
 
-def _rule(vip: Address, service: ServicePorts) -> str:
+def _rule(vip: Address, service: ServicePorts, affinity: Affinity | None) -> str:
     ports = ports_text(service.ports)
+    # Only a choice is written: a module that takes the rule over takes that along.
+    setting = f'affinity = "{affinity}"' if affinity else f'#affinity = "{Affinity.CLIENT_IP}"'
     return f"""\
 [[rule]]
 name = "{"port" if service.protocol is Protocol.TCP else "udp"}-{ports}"
 vip = "{vip}"
 protocol = "{service.protocol}"
 port = {ports if ports.isdigit() else json.dumps(ports)}
-affinity = "client-ip"             # a client's connections go to one server; "client-ip-port" spreads them
+{setting:<35}# "client-ip": a client's connections go to one server; "client-ip-port" spreads them
 
 """
 

@@ -201,3 +201,10 @@ class RuleBook:
     def services(self) -> Iterable[tuple[Address, Protocol]]:
         """Every VIP and protocol with rules."""
         return self._services.keys()
+
+
+def may_be_site(services: Sequence[ServicePorts]) -> bool:
+    """Whether these ports may be a website's. A range is for a protocol like FTP, whose connections belong together."""
+    return any(service.protocol is Protocol.TCP for service in services) and all(
+        len(service.ports) == 1 for service in services
+    )

@@ -19,19 +19,21 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import Refused
 from farmd.base.terminal import printable
+from farmd.config.farm.values import Delivery
 from farmd.config.module import store
-from farmd.config.module.extend import extended, with_access_logs
+from farmd.config.module.extend import affinity_of, extended, inherited_affinity, with_access_logs, with_affinity
 from farmd.config.module.folder import MODULES, load_any
-from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.source import is_source, name_of
-from farmd.config.module.values import MIRROR_PORT, Balance
+from farmd.config.module.values import MIRROR_PORT, Balance, ModuleMode
 from farmd.config.safekit.package import is_package
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
-from farmd.findings.catalogue.usage import OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
+from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.model import forecast
 from farmd.model.module_options import ReadyOptions
+from farmd.model.rules import Affinity, ServicePorts, may_be_site
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import (
@@ -62,6 +64,8 @@ class NewModule:
     macros: Mapping[str, str] = field(default_factory=dict)
     access_logs: tuple[str, ...] = ()
     """For a ready module, beside those that it names."""
+    affinity: Affinity | None = None
+    """For all rules of a ready module, also those that it has already."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
@@ -78,7 +82,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     with store.undone_if_refused(config, name):
         if not is_source(source):
             yield from _add_ready(cluster, config, new, name, operator)
-        elif wanted == ReadyOptions() and not new.access_logs:
+        elif wanted == ReadyOptions() and not new.access_logs and not new.affinity:
             found: list[Finding] = []
             try:
                 store.add(config, source.absolute(), new.macros, name, found.append)
@@ -124,6 +128,7 @@ def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operat
         plan = _plan(cluster, source.name, name, wanted)
     current = config.absolute().parent / MODULES / name
     plan["text"] = with_access_logs(plan["text"], new.access_logs)
+    plan["text"] = with_affinity(plan["text"], _affinity(config, current, plan["text"], new, operator))
     with _drafted(current, plan["text"], new) as draft:
         with store.prepared(config, draft, {}, name):
             pass  # It raises what `store.add` would raise.
@@ -146,6 +151,27 @@ def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operat
         store.add(config, draft, {}, name)
 
 
+def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: Operator) -> Affinity | None:
+    """Return the affinity for the rules of `plan`; None for the template's. A choice is asked for only once."""
+    planned = parse_module(plan, current / MODULE_FILE)
+    if planned.mode is not ModuleMode.FARM:
+        if new.affinity:
+            raise AFFINITY_NEEDS_FARM.error(module=current.name)
+        return None
+    if new.affinity:
+        return new.affinity
+    if current.is_dir():
+        return affinity_of(load_any(current))
+    farm_toml = read_text(config)
+    if inherited := inherited_affinity(farm_toml, planned):
+        return inherited
+    if tables(farm_toml).get("farm", {}).get("delivery") == Delivery.EXTERNAL:  # A balancer outside chooses the node.
+        return None
+    ports = [ServicePorts(rule.protocol, rule.ports) for rule in planned.rules]
+    # A template with another affinity is for an application without sessions.
+    return operator.choose_affinity() if affinity_of(planned) is Affinity.CLIENT_IP and may_be_site(ports) else None
+
+
 @contextmanager
 def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
     """Yield a temporary folder with the planned module. It has all files and settings of the module in `current`."""
@@ -153,8 +179,9 @@ def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
         raise MODULE_EXISTS.error(module=current.name)
     if current.is_dir():
         text = extended(read_text(current / MODULE_FILE), plan, current / MODULE_FILE)
+        text = with_affinity(with_access_logs(text, new.access_logs), new.affinity)
         with store.copied(current, {}, lambda _: None) as draft:
-            (draft / MODULE_FILE).write_bytes(with_access_logs(text, new.access_logs).encode())
+            (draft / MODULE_FILE).write_bytes(text.encode())
             yield draft
     else:
         with tempfile.TemporaryDirectory(prefix="farmctl-") as folder, store.named_as(new.source, Path(folder)):
@@ -178,12 +205,13 @@ def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None
 def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> PlanData:
     """What farmd would write on this server for the ready module `name`, which is to be called `module`."""
     client = cluster.patient(_PLAN_S).client()
+    modules = client.modules().data["modules"]
     if not wanted.vip:
-        vips = client.status().data["vips"]
+        own = [vip for known in modules if known["name"] == module for vip in known["vips"]]
+        vips = own or client.status().data["vips"]
         if len(vips) != 1:
             raise (VIP_AMBIGUOUS if vips else VIP_MISSING).error(name=name)
         wanted = replace(wanted, vip=vips[0])
-    modules = client.modules().data["modules"]
     refuse_lost_vips(modules, module, wanted.vip)
     if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan assumes a new mirror.
         raise MODULE_EXISTS.error(module=module)

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
+from farmd.model.rules import Affinity
+
 
 class Operator(Protocol):
     """The person who started an operation."""
@@ -21,6 +23,9 @@ class Operator(Protocol):
 
     def agree(self, question: str, *, default: bool = False) -> None:
         """Returns only if they say yes."""
+
+    def choose_affinity(self) -> Affinity | None:
+        """Ask whether the site keeps sessions on its nodes. None if they cannot be asked, or do not want to be."""
 
     def offer_mirror_port(self, nodes: Sequence[str], port: int) -> None:
         """Offer to open a mirror's port in the firewalls of its two nodes."""

@@ -19,6 +19,7 @@ from farmd.base import programs
 from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
+from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import Delivery
@@ -31,6 +32,7 @@ from farmd.findings.catalogue.founding import (
 )
 from farmd.findings.catalogue.install import NEW_NODE_DOES_NOT_SERVE, UNITS_DO_NOT_ANSWER, UNITS_DO_NOT_START
 from farmd.findings.catalogue.usage import (
+    AFFINITY_NEEDS_PORT,
     BAD_IP_VERSION,
     BAD_MEMBER_ADDRESS,
     BAD_NEW_VIP,
@@ -41,7 +43,7 @@ from farmd.findings.catalogue.usage import (
     OPTION_NEEDS_VIP,
     PORTS_OVERLAP,
 )
-from farmd.model.rules import RuleBook, ServicePorts, at_port
+from farmd.model.rules import Affinity, RuleBook, ServicePorts, at_port, may_be_site
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
 from farmd.operations.undrain import SERVES_S, give_up_lost
@@ -88,7 +90,9 @@ def init(
             "or slow (5 s) for virtual machines that pause",
         ),
     ] = "default",
-    yes: FirewallYes = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Do not ask: open ports in the firewall, and keep the default affinity")
+    ] = False,
     delivery: Annotated[
         Delivery | None,
         typer.Option(
@@ -102,6 +106,7 @@ def init(
         typer.Option("--on-host", help="With external: packets arrive with the VIP as their destination"),
     ] = False,
     own_address: OwnAddress = None,
+    affinity: AffinityOption = None,
 ) -> None:
     """Make this server the first one of a new cluster.
 
@@ -122,6 +127,9 @@ def init(
     ports = _parse_ports(port or ())
     if address is None and (ports or on_host):
         raise OPTION_NEEDS_VIP.error(option="--port" if ports else "--on-host")
+    chosen = parse_affinity(affinity)
+    if chosen and not ports:
+        raise AFFINITY_NEEDS_PORT.error()
     if _is_member_already(session, address, ports, farm=name):
         return
     wheel.ensure(note)
@@ -131,13 +139,15 @@ def init(
     on_host |= place.has_vip
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
     if is_external:
-        text = _external_text(name, me, address, ports, place, on_host=on_host)
+        text = _external_text(name, me, address, ports, place, chosen, on_host=on_host)
     elif on_host:
         raise ON_HOST_NEEDS_EXTERNAL.error()
     else:
         if address is not None:
             founding.check_free(address, own)
-        text = _first_text(name, me, address, ports, place.delivery)
+        if chosen is None and may_be_site(ports):
+            chosen = ask_affinity(session, yes=yes)
+        text = _first_text(name, me, address, ports, place.delivery, chosen)
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
     founding.write(founding.FOLDER, files, me.name, me.address)
     note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
@@ -311,7 +321,12 @@ def invitation(data: Mapping[str, str]) -> str:
 
 
 def _first_text(
-    farm: str, me: NewMember, vip: Address | None, ports: Sequence[ServicePorts], delivery: Delivery | None = None
+    farm: str,
+    me: NewMember,
+    vip: Address | None,
+    ports: Sequence[ServicePorts],
+    delivery: Delivery | None = None,
+    affinity: Affinity | None = None,
 ) -> str:
     """The farm.toml of the first server of nodes that share a link. Without `delivery`, one that its network allows."""
     from farmd.config.farm import reader
@@ -326,7 +341,7 @@ def _first_text(
             "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
             "Or let a third server join"
         )
-    text = farm_text.first(farm, me, vip, ports, router)
+    text = farm_text.first(farm, me, vip, ports, router, affinity=affinity)
     if delivery not in (None, Delivery.FLOOD):
         return farm_text.with_delivery(text, delivery)
     if frames.floods(ip_address(me.address), router, reader.virtual_mac(farm)):
@@ -338,7 +353,14 @@ def _first_text(
 
 
 def _external_text(
-    farm: str, me: NewMember, vip: Address | None, ports: Sequence[ServicePorts], place: FirstNetwork, *, on_host: bool
+    farm: str,
+    me: NewMember,
+    vip: Address | None,
+    ports: Sequence[ServicePorts],
+    place: FirstNetwork,
+    affinity: Affinity | None,
+    *,
+    on_host: bool,
 ) -> str:
     """The farm.toml of the first server in delivery external.
 
@@ -348,7 +370,8 @@ def _external_text(
 
     if place.why_external:
         note(f'{place.why_external}, so farm.toml has delivery = "external"')
-    text = farm_text.with_delivery(farm_text.first(farm, me, vip, ports, None, on_host=on_host), Delivery.EXTERNAL)
+    text = farm_text.first(farm, me, vip, ports, None, on_host=on_host, affinity=affinity)
+    text = farm_text.with_delivery(text, Delivery.EXTERNAL)
     return farm_text.with_health_on_ipv6(text) if place.address.version == 6 else text
 
 

@@ -17,10 +17,11 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
-from farmd.cli.options import agree
+from farmd.cli.options import AffinityOption, agree, ask_affinity, parse_affinity
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.model.module_options import ReadyOptions
+from farmd.model.rules import Affinity
 
 if TYPE_CHECKING:
     from farmd.findings.finding import Finding
@@ -94,6 +95,10 @@ class TerminalOperator:
     def agree(self, question: str, *, default: bool = False) -> None:
         """Raises typer.Abort at a no."""
         agree(question, default=default)
+
+    def choose_affinity(self) -> Affinity | None:
+        """Ask only at a terminal."""
+        return ask_affinity(self.session, yes=self.yes)
 
     def offer_mirror_port(self, nodes: Sequence[str], port: int) -> None:
         """Ask only if a firewall closes it."""
@@ -174,13 +179,15 @@ def add(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
+    affinity: AffinityOption = None,
 ) -> None:
     """Add a module to all servers, and start it. A database runs on one server at a time.
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
     If the module exists, a ready module adds what it lacks, such as ports and sites, and shows the difference. Your
-    settings and files stay. A module of mode mirror, or for another application, is refused.
+    settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
+    refused.
 
     A folder or package replaces a module of the same name. The old files are kept: see `farmctl module undo`.
 
@@ -193,7 +200,9 @@ def add(
         show_ready(session)
         return
     wanted = ReadyOptions(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
-    request = NewModule(source, name, wanted, parse_settings(settings or []), tuple(access_log or ()))
+    request = NewModule(
+        source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
+    )
     session.follow(add_module(session, config, request, TerminalOperator(session, yes)))
 
 

@@ -8,10 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from farmd.config.edit import Append, Set, edit, values_of
+from farmd.config.farm.schema import FarmFile
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleRule
+from farmd.config.schema_errors import read_shape
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.operations import MODULE_EXISTS
+from farmd.model.rules import Affinity, Protocol
 
 
 def extended(text: str, plan: str, file: Path) -> str:
@@ -46,6 +49,31 @@ def with_access_logs(text: str, paths: Sequence[str]) -> str:
     named = [value] if isinstance(value, str) else value
     new = [path for path in dict.fromkeys(paths) if path not in named]
     return edit(text, Set(("access_log",), [*named, *new]), file=MODULE_FILE) if new else text
+
+
+def with_affinity(text: str, affinity: Affinity | None) -> str:
+    """Return the valid module.toml `text` with this affinity in its rules. Those for single datagrams stay."""
+    edits = []
+    for i, rule in enumerate(values_of(text).get("rule", ()) if affinity else ()):
+        if rule.get("affinity", Affinity.CLIENT_IP) not in (affinity, Affinity.PACKET_ID):
+            edits.append(Set(("rule", i, "affinity"), str(affinity)))
+    return edit(text, *edits, file=MODULE_FILE)
+
+
+def affinity_of(module: ModuleConfig) -> Affinity | None:
+    """Return the affinity that all of a module's TCP rules have, if there is one."""
+    found = {rule.affinity for rule in module.rules if rule.protocol is Protocol.TCP}
+    return found.pop() if len(found) == 1 else None
+
+
+def inherited_affinity(farm_toml: str, module: ModuleConfig) -> Affinity | None:
+    """Return the affinity that is written in the TCP rules of a valid farm.toml whose place `module` takes."""
+    taken = {(rule.vip, rule.ports) for rule in module.rules if rule.protocol is Protocol.TCP}
+    found = set()
+    for rule in read_shape(FarmFile, farm_toml, Path("farm.toml")).rule:
+        if rule.protocol is Protocol.TCP and (rule.vip, rule.port) in taken and "affinity" in rule.model_fields_set:
+            found.add(rule.affinity)
+    return found.pop() if len(found) == 1 else None
 
 
 def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:

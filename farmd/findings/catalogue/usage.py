@@ -51,6 +51,12 @@ COMMAND_IS_FOR_ONE_NODE = refusal(
 )
 _DOES_NOT_APPLY = COMMAND_IS_FOR_ONE_NODE.variant
 OPTION_NEEDS_VIP = _DOES_NOT_APPLY(about="{option}", text="it is about a VIP, and there is none", remedy="Add --vip")
+AFFINITY_NEEDS_PORT = _DOES_NOT_APPLY(
+    about="--affinity", text="it is about ports, and there are none", remedy="Add --port, or give it to `module add`"
+)
+AFFINITY_NEEDS_FARM = _DOES_NOT_APPLY(
+    about="--affinity", text="one node has all clients of module {module}", remedy="Leave it out"
+)
 ON_HOST_NEEDS_EXTERNAL = _DOES_NOT_APPLY(
     about="--on-host", text="it is for delivery external", remedy="Leave it out, or add --delivery external"
 )
@@ -103,6 +109,7 @@ BAD_NETWORK = WRONG_TYPE.variant(
     about="--from", text="{text} is no address or network", remedy="Write for example 192.0.2.0/24"
 )
 BAD_TIMING = WRONG_TYPE.variant(about="--timing", text="there is no timing {text}", remedy="Use one of {known:,}")
+BAD_AFFINITY = BAD_TIMING.variant(about="--affinity", text="{text} is not offered here")
 BAD_PORT = WRONG_TYPE.variant(about="--port", text="{cause}", remedy="Write for example 80, 53/udp or 30000-30099")
 PORTS_OVERLAP = BAD_PORT.variant(text="{ports} overlap", remedy="Name each port once")
 BAD_STATE = WRONG_TYPE.variant(about="STATE", text="there is no state {text}", remedy="Give one of {known:,}")

@@ -18,6 +18,8 @@ FILE = Path("nginx/module.toml")
 VIP = '\n[[vip]]\naddress = "192.0.2.77"\n'
 HTTP = '\n[[rule]]\nport = 80\n\n[[check]]\nhttp = "http://192.0.2.77/"\n'
 HTTPS = '\n[[rule]]\nport = 443\n\n[[check]]\nhttp = "https://192.0.2.77/"\nname = "https"\n'
+NEW_HTTPS = HTTPS.replace("443\n", '443\naffinity = "client-ip-port"\n')
+"""A new port gets the affinity of the module's others."""
 NGINX = f'services = ["nginx"]\n{VIP}'
 PLAN = NGINX + HTTP + HTTPS
 OURS = f"""\
@@ -59,16 +61,16 @@ def add(folder, agree=None, plan=PLAN, **options):
 def test_settings_and_scripts_stay_and_the_new_port_is_shown(folder):
     shown = add(folder)
 
-    assert (folder / "module.toml").read_text() == OURS + HTTPS
+    assert (folder / "module.toml").read_text() == OURS + NEW_HTTPS
     assert (folder / "bin/start_both").stat().st_mode & 0o777 == 0o755
-    assert [line[1:] for line in shown[2:] if line.startswith(("+", "-"))] == HTTPS.splitlines()
+    assert [line[1:] for line in shown[2:] if line.startswith(("+", "-"))] == NEW_HTTPS.splitlines()
 
 
 def test_the_balance_stays_and_found_and_named_access_logs_are_added(folder):
     (folder / "module.toml").write_text(f'access_log = "/ours"\n{OURS}')
     shown = add(folder, plan=f'balance = "load"\naccess_log = "/found"\n{PLAN}', access_logs=("/named", "/ours"))
 
-    assert (folder / "module.toml").read_text() == f'access_log = ["/ours", "/found", "/named"]\n{OURS}{HTTPS}'
+    assert (folder / "module.toml").read_text() == f'access_log = ["/ours", "/found", "/named"]\n{OURS}{NEW_HTTPS}'
     assert 'only with balance = "load"' in shown[-1]
 
 
@@ -82,7 +84,7 @@ def test_with_nothing_to_add_the_version_for_undo_stays(folder):
 def test_an_edit_during_the_question_stays(folder):
     add(folder, lambda *_, **__: (folder / "module.toml").write_text(f"# new\n{OURS}"))
 
-    assert (folder / "module.toml").read_text() == f"# new\n{OURS}{HTTPS}"
+    assert (folder / "module.toml").read_text() == f"# new\n{OURS}{NEW_HTTPS}"
 
 
 def test_a_new_port_is_only_for_the_named_vip_and_its_check_gets_a_free_name():
