@@ -28,7 +28,7 @@ from farmd.lab.plan import (
     LabPlan,
 )
 from farmd.lab.pool import PAGE, Opcode, frame, read_frame, read_head
-from farmd.lab.visits import RequestKind, SiteRequest, SiteVisit
+from farmd.lab.visits import PlannedVisit, RequestKind, SiteRequest
 from farmd.model.rules import Address
 
 _GOOD_STATUS = {
@@ -109,7 +109,7 @@ class PlannedCrowd:
     def __init__(
         self,
         namespace: str,
-        plan: Iterable[SiteVisit],
+        plan: Iterable[PlannedVisit],
         *,
         port: int,
         is_tls: bool,
@@ -182,7 +182,7 @@ class PlannedCrowd:
             if self._closing.is_set() or time.monotonic() >= end_s:
                 return
 
-    async def _visit(self, visit: SiteVisit) -> None:
+    async def _visit(self, visit: PlannedVisit) -> None:
         for number, request in enumerate(visit.requests, 1):
             if request.pause_s:
                 await self._pause(request.pause_s)
@@ -217,7 +217,7 @@ class PlannedCrowd:
             line.close()
         return None
 
-    async def _hold(self, visit: SiteVisit, request: SiteRequest) -> None:
+    async def _hold(self, visit: PlannedVisit, request: SiteRequest) -> None:
         """Keep a stream open as a page's script does: it answers pings, and opens the stream again when that ends."""
         end_s = time.monotonic() + request.hold_s
         while time.monotonic() < end_s and not self._closing.is_set():
@@ -246,7 +246,7 @@ class PlannedCrowd:
         finally:
             del self._streams[line]
 
-    async def _view(self, visit: SiteVisit, request: SiteRequest, connection: str) -> tuple[_Line | None, PageView]:
+    async def _view(self, visit: PlannedVisit, request: SiteRequest, connection: str) -> tuple[_Line | None, PageView]:
         """Make a request and note it. The connection comes with it if that is of further use."""
         index = len(self._views)
         self._views.append(None)
@@ -268,7 +268,9 @@ class PlannedCrowd:
         self._views[index] = view
         return line if is_open else None, view
 
-    async def _ask(self, visit: SiteVisit, request: SiteRequest, connection: str) -> tuple[_Line, int, dict[str, str]]:
+    async def _ask(
+        self, visit: PlannedVisit, request: SiteRequest, connection: str
+    ) -> tuple[_Line, int, dict[str, str]]:
         """Send a request, and read the head of its answer."""
         may_reuse = not request.hold_s and request.kind is not RequestKind.REDIRECT
         while True:

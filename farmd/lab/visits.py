@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who asks a website for what, when, and on which connection. Pure: `crowd` and the simulator carry a plan out.
 
-A plan is an endless series of `SiteVisit` in the order of time, and equal seeds give equal plans. It is an open loop:
+A plan is an endless series of `PlannedVisit` in the order of time, and equal seeds give equal plans. It is an open loop:
 a visit begins at its time, whether or not the earlier ones were answered.
 """
 
@@ -50,7 +50,7 @@ class SiteRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class SiteVisit:
+class PlannedVisit:
     """Requests that one visitor makes one after the other.
 
     Each takes the idle connection that `visitor` has used last, or opens one from `source` if none is idle.
@@ -88,7 +88,7 @@ def browsers(
     stay_s: float,
     sources: Sequence[Address] = CROWD_ADDRESSES,
     seed: int = 1,
-) -> Iterator[SiteVisit]:
+) -> Iterator[PlannedVisit]:
     """Yield `rate` visits a second by `present` browsers. Each stays for `stay_s`, and then another takes its seat."""
     draw = random.Random(seed)
     next_sources = itertools.cycle(sources)
@@ -98,17 +98,17 @@ def browsers(
         visitor = f"browser {seat}.{int(at_s / stay_s + seat / present)}"
         if seat not in seated or seated[seat][0] != visitor:
             seated[seat] = (visitor, next(next_sources))
-        yield SiteVisit(at_s, *seated[seat], tuple(requests))
+        yield PlannedVisit(at_s, *seated[seat], tuple(requests))
 
 
 def proxy(
     rate: float, requests: Sequence[SiteRequest], *, sources: Sequence[Address] = PROXY_ADDRESSES, seed: int = 1
-) -> Iterator[SiteVisit]:
+) -> Iterator[PlannedVisit]:
     """Yield `rate` visits a second through a CDN, which has few addresses and reuses its connections for ever."""
     draw = random.Random(seed)
     for at_s in _arrivals(rate, draw):
         source = draw.choice(sources)
-        yield SiteVisit(at_s, f"proxy {source}", source, tuple(requests))
+        yield PlannedVisit(at_s, f"proxy {source}", source, tuple(requests))
 
 
 def passers_by(
@@ -118,11 +118,11 @@ def passers_by(
     keep_s: float,
     sources: Sequence[Address] = CROWD_ADDRESSES,
     seed: int = 1,
-) -> Iterator[SiteVisit]:
+) -> Iterator[PlannedVisit]:
     """Yield `rate` visits a second, each by a new visitor that repeats nothing, from `sources` in turn."""
     arrivals = _arrivals(rate, random.Random(seed))
     for number, (at_s, source) in enumerate(zip(arrivals, itertools.cycle(sources))):
-        yield SiteVisit(at_s, f"passer-by {number}", source, tuple(requests), keep_s, repeats=False)
+        yield PlannedVisit(at_s, f"passer-by {number}", source, tuple(requests), keep_s, repeats=False)
 
 
 def tabs(
@@ -132,16 +132,16 @@ def tabs(
     stay_s: float,
     opening_s: float = 5.0,
     sources: Sequence[Address] = CROWD_ADDRESSES,
-) -> Iterator[SiteVisit]:
+) -> Iterator[PlannedVisit]:
     """Yield `count` open tabs with a WebSocket or an event stream. They open within `opening_s`, and stay `stay_s`."""
     stream = SiteRequest(kind, pool.WEBSOCKET if kind is RequestKind.WEBSOCKET else pool.EVENTS, hold_s=stay_s)
     for number, source in enumerate(itertools.cycle(sources) if count else ()):
         turn, seat = divmod(number, count)
         at_s = turn * stay_s + seat / count * min(opening_s, stay_s)
-        yield SiteVisit(at_s, f"{kind} {number}", source, (stream,))
+        yield PlannedVisit(at_s, f"{kind} {number}", source, (stream,))
 
 
-def ordinary(rate: float = 30.0, *, form_share: float = 0.05, seed: int = 1) -> Iterator[SiteVisit]:
+def ordinary(rate: float = 30.0, *, form_share: float = 0.05, seed: int = 1) -> Iterator[PlannedVisit]:
     """Yield all visitors of the reference site: browsers that load `rate` pages a second, a CDN, and open tabs."""
     return together(
         _with_assets(rate, form_share, seed),
@@ -151,17 +151,17 @@ def ordinary(rate: float = 30.0, *, form_share: float = 0.05, seed: int = 1) -> 
     )
 
 
-def together(*plans: Iterable[SiteVisit]) -> Iterator[SiteVisit]:
+def together(*plans: Iterable[PlannedVisit]) -> Iterator[PlannedVisit]:
     """Merge plans whose visitors have different names."""
     return heapq.merge(*plans, key=lambda visit: visit.at_s)
 
 
-def until(end_s: float, plan: Iterable[SiteVisit]) -> Iterator[SiteVisit]:
+def until(end_s: float, plan: Iterable[PlannedVisit]) -> Iterator[PlannedVisit]:
     """Return the visits that begin before `end_s`."""
     return itertools.takewhile(lambda visit: visit.at_s < end_s, plan)
 
 
-def _with_assets(rate: float, form_share: float, seed: int) -> Iterator[SiteVisit]:
+def _with_assets(rate: float, form_share: float, seed: int) -> Iterator[PlannedVisit]:
     """A browser's first page needs all assets. Later ones find them in its cache, but ask for the favicon again."""
     draw = random.Random(f"assets {seed}")
     known: set[str] = set()
@@ -174,7 +174,7 @@ def _with_assets(rate: float, form_share: float, seed: int) -> Iterator[SiteVisi
             requests = (_ARTICLE, *_ASSETS, _FAVICON)
             if draw.random() < _REDIRECTED_SHARE:
                 requests = (_REDIRECT, *requests)
-        yield SiteVisit(visit.at_s, visit.visitor, visit.source, requests)
+        yield PlannedVisit(visit.at_s, visit.visitor, visit.source, requests)
 
 
 def _arrivals(rate: float, draw: random.Random) -> Iterator[float]:

@@ -1,0 +1,216 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The reference site: an ordinary website on a lab's whole servers, which the README's commands make a farm.
+
+nginx has HTTPS, HTTP/2, a redirect from port 80 and a log of its own. It serves the assets itself, and passes all else
+to the application of `pool`, which is a systemd unit with its code under /var/www.
+
+    site = ReferenceSite(lab)  # farmd is installed on its servers
+    site.open()
+    with site.crowd() as crowd, site.chromium() as tab, site.fault(PoolFault.ERRORS, tab.node()):
+        ...
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+from farmd.findings.catalogue.lab import LAB_SERVER_COMMAND_FAILED
+from farmd.lab import chromium, pool, visits
+from farmd.lab.crowd import PlannedCrowd, add_addresses
+from farmd.lab.farm import Farm
+from farmd.lab.lab import Lab
+from farmd.lab.plan import GATEWAY, SITE_NAME, VIP
+from farmd.lab.pool import PoolFault
+from farmd.lab.visits import PlannedVisit
+from farmd.model.rules import Address
+
+INIT = f"farmctl init --vip {VIP} --port 80"
+INVITE = "farmctl invite"
+ADD_MODULE = f"farmctl module add nginx --vip {VIP}"
+SYNC = "farmctl sync"
+MODULE = "nginx"
+"""The name of the module, and of its group."""
+HTTPS_PORT = 443
+UNIT = "shop"
+CODE = "/var/www/shop"
+SITE_LOG = "/var/log/nginx/shop.log"
+SITE_CERTIFICATE = "/etc/nginx/shop.pem"
+START_S = 2
+PATIENCE_S = 10.0
+_APPLICATION_PORT = 8000
+_COMMAND_S = 400
+_MOST_QUESTIONS = 10
+
+_UNIT_FILE = f"""\
+[Service]
+User=www-data
+ExecStart=/usr/bin/python3 -I {CODE}/app.py %H {CODE} {_APPLICATION_PORT} --address 127.0.0.1 --start-s {START_S}
+Restart=on-failure
+
+[Install]
+WantedBy=multi-user.target
+"""
+_NGINX_SITE = f"""\
+map $http_upgrade $connection_upgrade {{
+    default upgrade;
+    '' close;
+}}
+
+server {{
+    listen 80;
+    server_name {SITE_NAME};
+    access_log {SITE_LOG};
+    add_header Farm-Node $hostname always;
+    return 301 https://$host$request_uri;
+}}
+
+server {{
+    listen {HTTPS_PORT} ssl http2;
+    server_name {SITE_NAME};
+    ssl_certificate {SITE_CERTIFICATE};
+    ssl_certificate_key {SITE_CERTIFICATE};
+    access_log {SITE_LOG};
+    root {CODE}/public;
+    # Also a 502 names its node.
+    proxy_hide_header Farm-Node;
+    add_header Farm-Node $hostname always;
+
+    location /static/ {{ }}
+    location = {pool.FAVICON} {{ }}
+    location / {{
+        proxy_pass http://127.0.0.1:{_APPLICATION_PORT};
+        proxy_http_version 1.1;
+        proxy_set_header Host $host;
+        proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
+        proxy_set_header Upgrade $http_upgrade;
+        proxy_set_header Connection $connection_upgrade;
+    }}
+}}
+"""
+_START = f"""
+rm -f /etc/nginx/conf.d/farm.conf /var/www/stream.txt
+chmod 600 {SITE_CERTIFICATE}
+install -o www-data -g adm -m 640 /dev/null {SITE_LOG}  # As logrotate leaves it.
+ip route replace default via {GATEWAY}
+systemctl enable --quiet --now {UNIT}
+systemctl restart nginx
+curl -fsSk --retry 60 --retry-delay 1 --retry-all-errors --resolve {SITE_NAME}:443:127.0.0.1 https://{SITE_NAME}/
+"""
+_LOGO = '<svg xmlns="http://www.w3.org/2000/svg" width="16" height="16"><circle cx="8" cy="8" r="8"/></svg>\n'
+
+
+def release_files(release: str) -> dict[str, str]:
+    """Return the texts of a release of the application, by their paths below `CODE`."""
+    style, script, logo = pool.ASSETS
+    return {
+        "app.py": Path(pool.__file__).read_text(),
+        pool.RELEASE: f"{release}\n",
+        f"public{style}": "body { font-family: sans-serif }\n",
+        f"public{script}": chromium.TAB_SCRIPT,
+        f"public{logo}": _LOGO,
+        f"public{pool.FAVICON}": _LOGO,
+    }
+
+
+class ReferenceSite:
+    """The site on all nodes of a lab of whole servers. Its visitors come from the lab's first client."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.farm = Farm(lab)
+        self.nodes = tuple(host.name for host in lab.plan.serving)
+        self._visitors_namespace = lab.plan.client_hosts[0].namespace
+        add_addresses(lab.plan)
+
+    def open(self) -> None:
+        """Start the site on each server, and make them a farm."""
+        self.install()
+        self.form()
+
+    def form(self) -> None:
+        """Type the README's commands, and wait until all nodes serve the site."""
+        first, *others = self.nodes
+        said = self.type_in(first, INIT)
+        for node in others:
+            self.type_in(node, _join_line(said if node == others[0] else self.type_in(first, INVITE)))
+        self.type_in(first, ADD_MODULE)
+        self.type_in(first, SYNC)
+        self.wait_healthy()
+
+    def install(self) -> None:
+        """Start the site on each server in the place of the lab's own, as it runs before anybody thinks of farmd."""
+        files = {f"{CODE}/{path}": text for path, text in release_files("v1").items()}
+        files[f"/etc/systemd/system/{UNIT}.service"] = _UNIT_FILE
+        files["/etc/nginx/conf.d/shop.conf"] = _NGINX_SITE
+        files[SITE_CERTIFICATE] = pool.new_certificate(str(VIP))
+        for node in self.nodes:
+            self.write(node, files)
+        self.run_on_all(_START)
+
+    def wait_healthy(self) -> None:
+        """Wait until each node has its whole share, and calls the cluster healthy."""
+        self.farm.wait_full_shares(MODULE, seconds=300)
+        self.farm.wait(
+            "all nodes are healthy", lambda: all(self.farm.status(node)["healthy"] for node in self.nodes), seconds=120
+        )
+
+    def crowd(
+        self, plan: Iterable[PlannedVisit] | None = None, *, address: Address = VIP, timeout_s: float = PATIENCE_S
+    ) -> PlannedCrowd:
+        """Return visitors that follow `plan` over HTTPS; without one, `visits.ordinary`."""
+        plan = visits.ordinary() if plan is None else plan
+        return PlannedCrowd(
+            self._visitors_namespace, plan, port=HTTPS_PORT, is_tls=True, timeout_s=timeout_s, address=address
+        )
+
+    def chromium(self, pause_s: float = 0.25) -> chromium.ChromiumTab:
+        """Return a tab of a real browser, which asks for a page or posts the form every `pause_s`."""
+        return chromium.ChromiumTab(self._visitors_namespace, pause_s, PATIENCE_S)
+
+    @contextmanager
+    def fault(self, fault: PoolFault, *nodes: str) -> Iterator[None]:
+        """Let the application on these nodes have a fault until the block ends."""
+        try:
+            for node in nodes:
+                self.run(node, f"systemctl kill --signal={fault.value.name} {UNIT}")
+            yield
+        finally:
+            for node in nodes:
+                self.run(node, "\n".join(f"systemctl kill --signal={number.name} {UNIT}" for number in pool.RECOVERY))
+
+    def write(self, node: str, files: dict[str, str]) -> None:
+        """Put texts on a server, by their paths."""
+        for path, text in files.items():
+            file = self.lab.server(node).path(path)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text)
+
+    def run(self, node: str, script: str) -> str:
+        """Run a shell script on a server, and return its output. FarmError if it fails."""
+        return self._must(node, script, ["sh", "-ec", script])
+
+    def run_on_all(self, script: str) -> None:
+        """As `run`, on all servers at once."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(lambda node: self.run(node, script), self.nodes))
+
+    def type_in(self, node: str, command: str) -> str:
+        """As `run`, but at a terminal, where each question gets its default answer."""
+        return self._must(node, command, ["script", "-qec", command, "/dev/null"], "\n" * _MOST_QUESTIONS)
+
+    def _must(self, node: str, shown: str, argv: list[str], typed: str | None = None) -> str:
+        done = self.lab.server(node).run(argv, text=typed, timeout=_COMMAND_S)
+        if done.returncode != 0:
+            raise LAB_SERVER_COMMAND_FAILED.error(
+                subject=node, program=shown, cause=(done.stdout + done.stderr).strip()
+            )
+        return done.stdout
+
+
+def _join_line(said: str) -> str:
+    """Return the command that a person copies from what `init` or `invite` has printed."""
+    return str(re.findall(r"farmctl join [\w.:-]+ [\w.:=+/-]+", said)[-1])

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The reference site for tests and benches, and how they judge it."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from farmd.lab.crowd import PageView
+from farmd.lab.plan import LabPlan
+from farmd.lab.site import ReferenceSite
+from tests.lab.conftest import lab_name
+from tests.servers.bytecode import install_on_all
+from tests.servers.cloning import Servers
+from tests.servers.conftest import newest_package
+
+
+@contextmanager
+def site_servers() -> Iterator[ReferenceSite]:
+    """Three servers that run the site and have the newest package. `form` makes them a farm."""
+    package = newest_package()
+    lab = Servers(LabPlan(name=lab_name(), servers=True))
+    try:
+        lab.up()
+        install_on_all(lab, package)
+        site = ReferenceSite(lab)
+        site.install()
+        yield site
+    finally:
+        lab.down()
+
+
+@contextmanager
+def reference_site() -> Iterator[ReferenceSite]:
+    """The site as the README's commands leave it."""
+    with site_servers() as site:
+        site.form()
+        yield site
+
+
+def failed(views: list[PageView]) -> list[PageView]:
+    return [view for view in views if not view.is_served]
+
+
+@contextmanager
+def share_changes(site: ReferenceSite) -> Iterator[list[str]]:
+    """Gives a list which, after the block, says how nodes have changed their shares during it."""
+    newest = {node: site.farm.last_event(node) for node in site.nodes}
+    changes: list[str] = []
+    yield changes
+    for node, after in newest.items():
+        while events := site.farm.events(node, after=after):
+            changes += [
+                f"{event['at']} {node}: {event['data']}" for event in events if event["type"] == "share.adjusted"
+            ]
+            after = events[-1]["id"]
