@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who asks a website for what, when, and on which connection. Pure: `crowd` and the simulator carry a plan out.
 
-A plan is an endless series of `PlannedVisit` in the order of time, and equal seeds give equal plans. It is an open loop:
-a visit begins at its time, whether or not the earlier ones were answered.
+A plan is an endless series of `PlannedVisit` in the order of time, and equal seeds give equal plans. It is an open
+loop: a visit begins at its time, whether or not the earlier ones were answered.
 """
 
 from __future__ import annotations
