@@ -13,18 +13,22 @@ FAST := tests/unit tests/released tests/sim tests/packet tests/native/test_kerne
 	tests/metrics/test_promtool.py
 REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py::test_link_loss \
 	tests/lab/test_faults.py::test_a_minority_serves_nothing tests/mirror/test_tls.py
-# SEED=N repeats a run, and WHOLE=1 runs every case of each fault matrix.
-LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),--whole)
+# SEED=N repeats a run, WHOLE=1 runs every case of each fault matrix, SHARD=I/N one part, and RECORD=1 keeps the durations.
+LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),--whole) \
+	$(if $(SHARD),--shard $(SHARD)) $(if $(RECORD),--record)
+# Without what `make test` runs. The checksum tests have more seeds in a long run.
+NOT_QUICK := $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--quick $(path))
 # Every file stays in one worker, so that its tests may share a farm.
 TWO_AT_ONCE := -n 2 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help demo test acceptance test-long check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs figures pictures
+.PHONY: help demo test acceptance test-long test-changed check setup setup-all clean fuzz kernels mirror servers vms deb packages repository lock console docs figures pictures
 
 help:
 	@echo "make demo      three nodes, one virtual IP, on this machine: a drain, a pulled cable, a dead application (as root)"
 	@echo "make test      style, types and the quick tests (as root, ten minutes)"
 	@echo "make check     style and types only"
 	@echo "make acceptance  the package as users meet it: Debian's kernels, an upgrade, a power cut, the first pages (as root)"
+	@echo "make test-changed  the slow tests of the packages that differ from the upstream main, or from BASE=COMMIT (as root)"
 	@echo "make test-long the slow tests, in one run that reports all failures and durations (as root); these three are parts of it:"
 	@echo "make mirror    the mirror: real processes, four databases, faults, kills"
 	@echo "make servers   whole Debian servers with systemd on this machine: packages, reboots, power cuts"
@@ -55,10 +59,13 @@ acceptance: deb
 	@$(BIN)/pytest -q --durations=10 $(TWO_AT_ONCE) -m "not real_time" tests/acceptance
 	@$(BIN)/pytest -q -m real_time tests/acceptance
 
-# Without what `make test` runs. The checksum tests have more seeds here.
 test-long: setup-all
 	@$(BIN)/python -m tests.mirror.support.suites
-	@$(LONG) $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--quick $(path))
+	@$(LONG) $(NOT_QUICK)
+
+test-changed: setup-all
+	@$(BIN)/python -m tests.mirror.support.suites
+	@$(LONG) $(NOT_QUICK) --changed $(if $(BASE),--base $(BASE))
 
 fuzz: setup
 	@$(BIN)/python -m tests.native.mutants

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """What runs `make test-long` hides no failure, and its rotation leaves no case out for good."""
 
+import json
 import os
 import subprocess
 import sys
 from pathlib import Path
 
-from tests.long import Job, next_job
+import pytest
+
+from tests.long import durations
+from tests.long.running import Job, Outcome, next_job
 
 ROOT = Path(__file__).parents[3]
 MATRIX = """
@@ -19,11 +23,11 @@ def test_matrix(fault):
 """
 
 
-def run(folder, seed, **files):
+def run(folder, seed, *options, **files):
     (folder / "pytest.ini").write_text("[pytest]\naddopts = -p tests.conftest\nmarkers = rotates\n")
     for name, text in files.items():
         (folder / f"test_{name}.py").write_text(text)
-    command = [sys.executable, "-m", "tests.long", f"--seed={seed}", "."]
+    command = [sys.executable, "-m", "tests.long", f"--seed={seed}", *options, "."]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
@@ -35,6 +39,12 @@ def test_a_failure_and_a_crash_are_both_reported_and_stop_no_other_file(tmp_path
     assert "pytest ended with status 9" in done.stdout
     assert "test_it: assert 0" in done.stdout
     assert done.stdout.endswith("SEED=1\n2 passed, 2 failed\n")
+
+
+def test_a_file_that_cannot_be_collected_fails_the_run_and_is_named(tmp_path):
+    done = run(tmp_path, 1, broken="import nothing_like_this", good=MATRIX)
+
+    assert (done.returncode, "nothing_like_this" in done.stdout) == (2, True)
 
 
 def test_successive_seeds_go_through_a_matrix(tmp_path):
@@ -67,3 +77,58 @@ def test_two_labs_run_at_most_and_nothing_beside_a_real_time_test():
     assert next_job([alone], [plain]) is None
     assert next_job([alone], []) is alone
     assert next_job([plain], [alone]) is None
+
+
+def test_the_shards_of_a_run_have_each_test_once_and_leave_their_durations(tmp_path):
+    text = "def test_it(): print(__name__, file=open('ran', 'a'))"
+    timed = set()
+    for shard in ("1/2", "2/2"):
+        assert run(tmp_path, 1, f"--shard={shard}", a=text, b=text, c=text).returncode == 0
+        timed.add(tuple(json.loads((tmp_path / ".build/long/durations.json").read_text())))
+
+    assert sorted((tmp_path / "ran").read_text().split()) == ["test_a", "test_b", "test_c"]
+    assert timed == {("test_a.py", "test_c.py"), ("test_b.py",)}
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ("--whole --shard=0/2", "is no shard"),
+        ("--whole --shard=3/2", "is no shard"),
+        ("--shard=1/2", "the same --seed"),
+        ("--whole --shard=1/2 --record", "would change the split"),
+        ("--changed tests/lab", "picks the files itself"),
+    ],
+)
+def test_options_that_would_miss_tests_are_refused(options, said):
+    command = [sys.executable, "-m", "tests.long", "--list", *options.split()]
+
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert (done.returncode, said in done.stderr) == (2, True), done.stderr
+
+
+def test_shards_are_split_by_duration_and_a_file_without_a_record_gets_a_default():
+    jobs = [Job(name, builds_lab=True, tests=["test"]) for name in ("short", "new", "middle", "long")]
+    known = {
+        "short": {"seconds": 40, "tests": 4},
+        "middle": {"seconds": 60, "tests": 1},
+        "long": {"seconds": 100, "tests": 1},
+    }
+
+    shards = durations.split(jobs, 2, known)
+
+    assert [[job.name for job in shard] for shard in shards] == [["long"], ["middle", "new", "short"]]
+    assert durations.split(jobs[::-1], 2, known) == shards
+
+
+def test_a_run_rewrites_only_the_records_of_files_that_have_passed(tmp_path):
+    file = tmp_path / "durations.json"
+    before = {name: {"seconds": 50, "tests": 1} for name in ("passed", "failed", "rested")}
+    durations.write(file, before)
+    passed = Outcome(Job("passed", tests=["first", "second"]), 7.2, 2, [], tmp_path)
+    failed = Outcome(Job("failed", tests=["first"]), 300.0, 0, ["first: timeout"], tmp_path)
+
+    durations.record(durations.measured([passed, failed]), file)
+
+    assert durations.read(file) == before | {"passed": {"seconds": 7, "tests": 2}}

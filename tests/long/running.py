@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the slow tests in one go, and reports every failure and each file's duration: `make test-long`.
+"""Sorts tests into jobs, runs them, and reports every failure and each file's duration.
 
 Each file has a pytest of its own, so one that hangs or spoils its process takes no other along. Three run at once, of
 which at most two build labs. Tests that are marked `real_time` run afterwards, alone.
@@ -7,9 +7,7 @@ which at most two build labs. Tests that are marked `real_time` run afterwards, 
 
 from __future__ import annotations
 
-import argparse
 import os
-import random
 import re
 import signal
 import subprocess
@@ -25,8 +23,6 @@ import pytest
 
 from tests.mirror.support.box import boxed
 
-FOLDERS = ("servers", "lab", "browser", "metrics", "mirror", "checksum", "native", "sim", "packet", "released", "unit")
-"""Those with the longest files come first, so that the run does not end waiting for one."""
 BOXED = ("tests/mirror/", "tests/checksum/")
 """They use fixed ports, and mounts that must not reach other tests."""
 AT_ONCE = 3
@@ -44,10 +40,14 @@ class Job:
     builds_lab: bool = False
     tests: list[str] = field(default_factory=list)
 
+    @property
+    def name(self) -> str:
+        return self.file + " (alone)" * self.is_alone
+
 
 @dataclass(frozen=True)
 class Outcome:
-    file: str
+    job: Job
     seconds: float
     passed: int
     failures: list[str]
@@ -55,21 +55,38 @@ class Outcome:
 
 
 class Planner:
-    """A plugin that sorts collected tests into jobs. It leaves out what `make test` runs below the paths `quick`."""
+    """A plugin that sorts collected tests into jobs. It leaves out what `make test` runs below the paths `quick`.
 
-    def __init__(self, quick: list[str]) -> None:
+    No case of the files `whole` rests in the rotation.
+    """
+
+    def __init__(self, quick: list[str], whole: set[str]) -> None:
         self._quick = tuple(quick)
+        self._whole = whole
         self.jobs: dict[tuple[str, bool], Job] = {}
+        self.resting = 0
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]):
+        collected = len(items)
+        kept = [item for item in items if _file_of(item) in self._whole]
+        yield
+        items[:] = kept + [item for item in items if _file_of(item) not in self._whole]
+        self.resting = collected - len(items)
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         for item in session.items:
             marks = {mark.name for mark in item.iter_markers()}
             if item.nodeid.startswith(self._quick) and not marks & {"long", "real_time"}:
                 continue
-            key = (item.nodeid.partition("::")[0], "real_time" in marks)
+            key = (_file_of(item), "real_time" in marks)
             job = self.jobs.setdefault(key, Job(*key))
             job.builds_lab |= "lab" in marks
             job.tests.append(item.nodeid)
+
+
+def _file_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
 
 
 class Running:
@@ -113,7 +130,7 @@ class Running:
         if status and not failures:
             failures = [f"pytest ended with status {status}"]
         passed = sum(one.get("name") not in faults for one in cases)
-        return Outcome(self.job.file, time.monotonic() - self._began_s, passed, failures, self._log)
+        return Outcome(self.job, time.monotonic() - self._began_s, passed, failures, self._log)
 
 
 def next_job(waiting: list[Job], running: list[Job]) -> Job | None:
@@ -153,46 +170,14 @@ def report(outcomes: list[Outcome]) -> None:
     folders_s = Counter()
     print("\nDurations")
     for one in sorted(outcomes, key=lambda one: one.seconds):
-        folders_s[os.path.dirname(one.file)] += one.seconds
+        folders_s[os.path.dirname(one.job.file)] += one.seconds
         print(_line(one))
     for folder, seconds in folders_s.most_common():
         print(f"{seconds:5.0f} s  in all  {folder}")
     for one in outcomes:
         if one.failures:
-            print(f"\nFAILED {one.file}; see {one.log}", *one.failures, sep="\n    ")
+            print(f"\nFAILED {one.job.file}; see {one.log}", *one.failures, sep="\n    ")
 
 
 def _line(outcome: Outcome) -> str:
-    return f"{outcome.seconds:5.0f} s  {'FAILED' if outcome.failures else 'passed'}  {outcome.file}"
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("paths", nargs="*", default=[f"tests/{name}" for name in FOLDERS])
-    parser.add_argument("--seed", type=int, default=random.randrange(1000, 1 << 32), help="repeat the run of this seed")
-    parser.add_argument("--whole", action="store_true", help="run every case of each fault matrix")
-    parser.add_argument("--quick", action="append", default=[], metavar="PATH", help="`make test` runs this already")
-    parser.add_argument("--logs", type=Path, default=Path(".build/long"), metavar="FOLDER")
-    options = parser.parse_args()
-    began_s = time.monotonic()
-    print(f"SEED={options.seed}", flush=True)
-    os.environ.update(FARMD_MIRROR_SEED=str(options.seed), FARMD_CHECKSUM_LONG="1")
-    planner = Planner(options.quick)
-    rotation = [] if options.whole else [f"--rotate={options.seed}"]
-    if status := pytest.main(["--collect-only", "-qq", *rotation, *options.paths], plugins=[planner]):
-        return status
-    options.logs.mkdir(parents=True, exist_ok=True)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-
-    outcomes = run(list(planner.jobs.values()), options.logs)
-
-    report(outcomes)
-    failed = sum(len(one.failures) for one in outcomes)
-    minutes = (time.monotonic() - began_s) / 60
-    print(f"\n{len(outcomes)} of {len(planner.jobs)} files in {minutes:.0f} minutes, SEED={options.seed}")
-    print(f"{sum(one.passed for one in outcomes)} passed, {failed} failed")
-    return int(failed > 0 or len(outcomes) < len(planner.jobs))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return f"{outcome.seconds:5.0f} s  {'FAILED' if outcome.failures else 'passed'}  {outcome.job.name}"

@@ -1,0 +1,109 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the slow tests in one go, and reports every failure and each file's duration: `make test-long`."""
+
+from __future__ import annotations
+
+import argparse
+import io
+import os
+import random
+import re
+import signal
+import sys
+import time
+from contextlib import redirect_stdout
+from pathlib import Path
+
+import pytest
+
+from tests.long import FOLDERS, changed, durations
+from tests.long.running import Job, Planner, report, run
+
+
+def _shard(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise argparse.ArgumentTypeError(f"{text!r} is no shard. Write I/N with I from 1 to N, such as 2/8")
+    return int(found[1]), int(found[2])
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.long", description=__doc__)
+    parser.add_argument("paths", nargs="*")
+    parser.add_argument("--seed", type=int, help="repeat the run of this seed")
+    parser.add_argument("--whole", action="store_true", help="run every case of each fault matrix")
+    parser.add_argument("--quick", action="append", default=[], metavar="PATH", help="`make test` runs this already")
+    parser.add_argument("--changed", action="store_true", help="run the tests of what differs from the upstream main")
+    parser.add_argument("--base", metavar="COMMIT", help="run the tests of what differs from this commit")
+    parser.add_argument("--shard", type=_shard, metavar="I/N", help="run one of N parts of about equal duration")
+    parser.add_argument("--record", action="store_true", help=f"write the durations into {durations.RECORDED.name}")
+    parser.add_argument("--list", action="store_true", help="print the files, and run none")
+    parser.add_argument("--logs", type=Path, default=Path(".build/long"), metavar="FOLDER")
+    options = parser.parse_args()
+    options.changed |= options.base is not None
+    if options.changed and options.paths:
+        parser.error("--changed picks the files itself. Leave it out, or the paths")
+    if options.shard and options.seed is None and not options.whole:
+        parser.error("shards with seeds of their own would miss tests. Give all the same --seed, or --whole")
+    if options.shard and options.record:
+        parser.error(
+            "--record would change the split for the next shard. Run `python -m tests.long.durations` after all"
+        )
+    if options.seed is None:
+        options.seed = random.randrange(1000, 1 << 32)
+    return options
+
+
+def _plan(options: argparse.Namespace) -> list[Job]:
+    """Return the jobs of this run. Exits if the tests cannot be collected."""
+    paths = options.paths or [f"tests/{name}" for name in FOLDERS]
+    edited: set[str] = set()
+    if options.changed:
+        paths, edited = changed.choose(Path.cwd(), options.base)
+        if not paths:
+            return []
+    planner = Planner(options.quick, whole=edited)
+    rotation = [] if options.whole else [f"--rotate={options.seed}"]
+    with redirect_stdout(io.StringIO()) as listing:  # It has a line for each file.
+        status = pytest.main(["--collect-only", "-qq", *rotation, *paths], plugins=[planner])
+    if status:
+        print(listing.getvalue())
+        sys.exit(status)
+    if planner.resting:
+        print(f"{planner.resting} cases of fault matrices rest with this seed; --whole (WHOLE=1) runs them")
+    jobs = list(planner.jobs.values())
+    if options.shard:
+        number, count = options.shard
+        return durations.split(jobs, count, durations.read(durations.RECORDED))[number - 1]
+    return jobs
+
+
+def main() -> int:
+    options = _options()
+    began_s = time.monotonic()
+    print(f"SEED={options.seed}", flush=True)
+    os.environ.update(FARMD_MIRROR_SEED=str(options.seed), FARMD_CHECKSUM_LONG="1")
+    jobs = _plan(options)
+    if options.list:
+        for job in jobs:
+            print(f"{len(job.tests):4} tests  {job.name}")
+        return 0
+    options.logs.mkdir(parents=True, exist_ok=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+    outcomes = run(jobs, options.logs)
+
+    report(outcomes)
+    measured = durations.measured(outcomes)
+    durations.write(options.logs / durations.RECORDED.name, measured)
+    if options.record:
+        durations.record(measured)
+    failed = sum(len(outcome.failures) for outcome in outcomes)
+    minutes = (time.monotonic() - began_s) / 60
+    print(f"\n{len(outcomes)} of {len(jobs)} files in {minutes:.0f} minutes, SEED={options.seed}")
+    print(f"{sum(outcome.passed for outcome in outcomes)} passed, {failed} failed")
+    return int(failed > 0 or len(outcomes) < len(jobs))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

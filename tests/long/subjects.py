@@ -1,0 +1,131 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which long tests are about which part of the repository.
+
+`lab/sync` stands for `tests/lab/test_sync.py`, `lab/route*` for several files, `sim/*` for a folder, and `*` for all.
+The longest key that fits a path counts. A path without a key picks all tests.
+"""
+
+_MEMBERSHIP = (
+    "sim/* lab/administrator lab/drained lab/faults lab/long_connections lab/newfarm lab/notice lab/numbers "
+    "lab/previous_release lab/serving lab/shapes lab/timing lab/votes servers/cluster servers/pair "
+    "servers/power servers/previous"
+)
+_PACKETS = (
+    "packet/* native/* lab/balancing* lab/delivery lab/faults lab/nat lab/notice lab/quic lab/rules "
+    "lab/serving lab/upgrade servers/previous_directed servers/strict_switch"
+)
+_NETWORK = (
+    "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
+    "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
+    "servers/rented servers/strict_switch"
+)
+_BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy"
+_MODULES = (
+    "sim/joint/* lab/deploy lab/kubernetes_api lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
+    "servers/catalogue servers/command_checks servers/modules servers/ocf servers/safekit servers/services "
+    "servers/wordpress"
+)
+_DATABASES = (
+    "servers/adding servers/database servers/deciding servers/footprint servers/fronted servers/growth "
+    "servers/guard_mount servers/held_writes servers/image servers/interrupted_resync servers/major_upgrade "
+    "servers/new_disk servers/ordinary_services servers/postgresql_layouts servers/ready_mirrors "
+    "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
+    "servers/updates servers/wrong_settings"
+)
+_SHARED_PATHS = "lab/deploy lab/sync servers/sync servers/wordpress"
+_CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
+_JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
+_PACKAGE = (
+    "lab/previous_release lab/service_file servers/ansible servers/distribution_upgrade servers/install_* "
+    "servers/package servers/previous servers/repositories servers/second_python servers/updates"
+)
+_CONSOLE = "browser/* lab/nodes servers/console"
+_DIAGNOSIS = "metrics/* released/* lab/doctor lab/stories servers/monitoring servers/recover"
+
+SUBJECTS = {
+    # What all others stand on.
+    "farmd/__init__.py": _PACKAGE,
+    "farmd/base": "*",
+    "farmd/model": "*",
+    "farmd/compat": (
+        "released/* mirror/first_release mirror/undo lab/previous_release lab/timing servers/previous* servers/sync"
+    ),
+    "farmd/config": f"{_CHANGES} {_MODULES} released/* lab/keepalived servers/keepalived",
+    "farmd/config/keepalived": "lab/keepalived servers/keepalived",
+    "farmd/config/mirror": f"{_DATABASES} mirror/* released/*",
+    "farmd/config/safekit": "servers/safekit",
+    "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
+    "farmd/lab": "lab/* servers/power servers/cluster browser/ways metrics/*",
+    # The farm.
+    "ebpf": f"{_PACKETS} lab/trace",
+    "cext": f"{_PACKETS} mirror/* checksum/* lab/sync",
+    "cext/mirror": f"{_DATABASES} mirror/*",
+    "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
+    "farmd/filter": _PACKETS,
+    "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
+    "farmd/balancing": _BALANCING,
+    "farmd/traffic": f"{_BALANCING} browser/pages",
+    "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
+    # Applications and their data.
+    "farmd/modules": f"{_MODULES} {_DATABASES}",
+    "farmd/checks": f"{_MODULES} lab/floating lab/keepalived",
+    "farmd/mirror": f"{_DATABASES} mirror/* sim/mirror/* sim/joint/*",
+    "farmd/_mirrorfs.pyi": "",
+    "farmd/py.typed": "",
+    "farmd/mirrord": "mirror/first_release released/*",
+    "farmd/sandbox": "mirror/trial servers/standby_drill servers/wrong_settings",
+    "farmd/sync": f"{_SHARED_PATHS} sim/joint/*",
+    "farmd/registers": (
+        "sim/registers sim/store_change sim/joint/* mirror/arbiter lab/votes servers/deciding "
+        "servers/registers servers/stores"
+    ),
+    "farmd/trees": f"{_SHARED_PATHS} checksum/* mirror/* sim/mirror/*",
+    "farmd/channel": f"{_SHARED_PATHS} mirror/tls servers/database servers/registers",
+    # The daemon.
+    "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* released/*",
+    "farmd/daemon/admin": f"{_CONSOLE} lab/stories servers/cluster servers/previous servers/standby_drill",
+    "farmd/daemon/api": f"{_CONSOLE} released/* lab/shortage",
+    "farmd/daemon/changes": f"{_CHANGES} {_JOINING} lab/module_add",
+    "farmd/daemon/membership": f"{_MEMBERSHIP} {_JOINING}",
+    "farmd/daemon/mirrors": f"{_DATABASES} mirror/supervised",
+    "farmd/daemon/modules": f"{_MODULES} {_DATABASES} {_SHARED_PATHS}",
+    "farmd/daemon/network": f"{_NETWORK} {_BALANCING} lab/drained lab/long_connections lab/notice",
+    "farmd/access": _CONSOLE,
+    "farmd/joining": _JOINING,
+    "farmd/metrics": "metrics/* servers/monitoring",
+    "farmd/revisions": f"{_CHANGES} released/*",
+    "farmd/stories": "lab/stories servers/database",
+    # Around the daemon.
+    "farmd/client.py": f"{_CONSOLE} {_CHANGES} released/*",
+    "farmd/cli": (
+        f"{_JOINING} {_SHARED_PATHS} released/* lab/apply lab/demo lab/doctor lab/drained lab/lab "
+        "lab/module_add servers/adding servers/manual servers/recover"
+    ),
+    "farmd/operations": (
+        f"{_SHARED_PATHS} {_JOINING} lab/apply lab/drained lab/keepalived lab/module* lab/undo servers/adding "
+        "servers/console servers/growth servers/keepalived servers/previous servers/recover"
+    ),
+    "farmd/console": _CONSOLE,
+    "farmd/web": f"{_CONSOLE} servers/joining",
+    "farmd/doctor": "lab/doctor lab/timing",
+    "farmd/trace": "lab/trace",
+    "farmd/install": _PACKAGE,
+    "packaging": f"{_PACKAGE} metrics/* servers/monitoring",
+    # Tests type the commands of these pages.
+    "README.md": "servers/manual",
+    "docs": (
+        "metrics/promtool servers/bgp servers/fronted servers/major_upgrade servers/manual "
+        "servers/ready_mirrors servers/sync servers/updates servers/wordpress"
+    ),
+    "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),
+    # No long test reads these.
+    "docs/design": "",
+    "docs/explain": "",
+    ".github": "",
+    ".clang-format": "",
+    ".gitignore": "",
+    "ARCHITECTURE.md": "",
+    "CHANGELOG.md": "",
+    "CONTRIBUTING.md": "",
+    "LICENSE": "",
+}
