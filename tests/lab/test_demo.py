@@ -22,8 +22,8 @@ pytestmark = [pytest.mark.root, pytest.mark.lab]
 DEMO = [sys.executable, "-m", "farmd.cli", "demo"]
 
 
-@pytest.mark.rotates(1, group="runs")
-def test_every_promise_holds() -> None:
+@pytest.mark.real_time
+def test_every_promise_holds_and_the_acts_take_less_than_90_s() -> None:
     done = subprocess.run([*DEMO, "--json"], capture_output=True, text=True, timeout=240, check=False)
     assert done.returncode in (EXIT_KEPT, EXIT_BROKEN), done.stdout + done.stderr
     report = json.loads(done.stdout)
@@ -35,11 +35,12 @@ def test_every_promise_holds() -> None:
     slow = {name for name, seen in broken.items() if " takeover within " in name and re.match(r"\d+ ms", seen)}
     assert set(broken) <= slow, done.stdout
     assert remains(Lab(LabPlan(NAME))) == []
+    assert report["figures"]["seconds"] - report["figures"]["setup_seconds"] < 90
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("after_s", [0.5, 8.0])
-@pytest.mark.rotates(1, group="runs")
+@pytest.mark.rotates(1)
 def test_it_leaves_nothing_when_stopped(number: signal.Signals, after_s: float) -> None:
     with subprocess.Popen(DEMO, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as demo:
         assert demo.stdout is not None

@@ -16,8 +16,9 @@ from farmd.lab.plan import VIP, VIP6
 from tests.lab.conftest import MakeFarm
 from tests.lab.floating import shell
 from tests.lab.reloads import file_of, reload, replaced, rewrite, wait_in_force
+from tests.lab.test_apply import ctl
 from tests.lab.test_delivery import make_neighbour
-from tests.lab.test_faults import part_pid
+from tests.lab.test_faults import NODES, part_pid
 from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -107,21 +108,50 @@ def test_nobody_is_refused_when_an_application_dies(farm: Farm) -> None:
         farm.wait("it is logged", lambda: bool(farm.first_event("node2", "service.back", after=last)))
 
 
-@pytest.mark.rotates(1, group="variants")
-def test_restarts_in_turn_refuse_and_delay_no_new_client(farm: Farm) -> None:
+def restart_nginx(farm: Farm, node: str) -> int:
+    """End a node's nginx gracefully and start another. Return when the old one was gone, by `time.time_ns()`."""
+    prefix = file_of(farm, node, "nginx")
+    pid_file = prefix / "nginx.pid"
+    old_pid = pid_file.read_text()
+    shell(farm, node, f"nginx -p {prefix}/ -c nginx.conf -e error.log -s quit")
+    farm.wait("nginx has ended", lambda: not part_pid(farm, node, ProcessRole.NGINX))
+    ended_ns = time.time_ns()
+    farm.lab.start(node)
+    farm.wait("another one listens", lambda: pid_file.exists() and pid_file.read_text() not in ("", old_pid))
+    return ended_ns
+
+
+def wait_answered_by(farm: Farm, newcomers: Newcomers, node: str) -> None:
+    since_ns = time.time_ns()
+    farm.wait(f"{node} answers", lambda: any(client.node == node for client in newcomers.since(since_ns)))
+
+
+def test_restarts_in_turn_of_drained_nodes_cost_no_new_client_anything(farm: Farm) -> None:
     with Newcomers(farm.lab.plan) as newcomers:
-        began = time.time_ns()
-        for node in ("node1", "node2", "node3"):
-            prefix = file_of(farm, node, "nginx")
-            shell(farm, node, f"nginx -p {prefix}/ -c nginx.conf -e error.log -s quit")
-            farm.wait("nginx has ended", lambda node=node: not part_pid(farm, node, ProcessRole.NGINX))
-            farm.lab.start(node)
-            farm.wait("it listens again", (prefix / "nginx.pid").exists)
-            farm.wait_serving(["node1", "node2", "node3"])
-    seen = newcomers.since(began)
-    assert {one.fate for one in seen} - {Fate.RESET} == {Fate.ANSWERED}  # nginx resets those in its queue.
-    assert [one for one in seen if one.resent] == []
-    farm.wait_serving(["node1", "node2", "node3"])
+        for node in NODES:
+            wait_answered_by(farm, newcomers, node)
+            assert ctl(farm, node, "drain", node).returncode == 0
+            restart_nginx(farm, node)
+            assert ctl(farm, node, "undrain", node).returncode == 0
+            farm.wait_serving(NODES)
+            wait_answered_by(farm, newcomers, node)
+    assert [client for client in newcomers.since(0) if client.fate is not Fate.ANSWERED or client.resent] == []
+
+
+def test_restarts_in_turn_without_a_drain_reset_only_the_clients_in_the_queue_of_nginx(farm: Farm) -> None:
+    """The kernel resets what nginx has not accepted when it closes its port. farmd learns of it only then."""
+    for node in NODES:
+        with Newcomers(farm.lab.plan) as newcomers:
+            wait_answered_by(farm, newcomers, node)
+            ended_ns = restart_nginx(farm, node)
+            farm.wait_serving(NODES)
+            wait_answered_by(farm, newcomers, node)
+        seen = newcomers.since(0)
+        reset = [client for client in seen if client.fate is Fate.RESET]
+        assert {client.fate for client in seen} - {Fate.RESET} == {Fate.ANSWERED}
+        assert [client for client in seen if client.resent] == []
+        assert [client for client in reset if client.at_ns >= ended_ns] == []
+        assert len(reset) <= 3, reset
 
 
 @pytest.mark.rotates(1, group="variants")
