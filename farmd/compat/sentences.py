@@ -30,11 +30,6 @@ _FOR_MODULES = (
 """Advice for a mirror that people run by hand, and what replaces it if a module runs the mirror."""
 
 
-def is_unreachable_gateway(problem: ProblemData) -> bool:
-    """Whether a peer says that its gateway does not answer."""
-    return "code" not in problem and "the gateway " in problem["text"] and " does not answer on " in problem["text"]
-
-
 def is_unknown_field(error: FarmError) -> bool:
     """Whether a peer has refused a request because of a field that it does not know."""
     return not error.finding and error.cause == "there is no such field"

@@ -15,7 +15,6 @@ from scapy.layers.inet import IP, TCP
 from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import ARP, Dot1Q, Ether
 
-from farmd.compat import downgrade
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.filter import fence, ingress, links, waiting
 from farmd.filter.control import Filter
@@ -153,14 +152,6 @@ def test_an_upgrade_leaves_generic_mode_once_its_filter_is_in_place() -> None:
             rig.run(waiting.put_in_place, rig.pin_dir, waiting.number_of(waiting.folder(rig.pin_dir)))
             assert rig.run(check.prove, config, [rig.facts]) == []
             assert rig.mode() == made.attachments[0].mode == "tc"
-
-
-def test_an_older_release_finds_a_link_that_it_can_take_over(rig: Rig) -> None:
-    with nothing_passes(rig):
-        rig.run(downgrade.leave_tc, rig.pin_dir)
-        assert links.link_pin(rig.pin_dir, rig.facts.ifindex).exists()
-        assert not rig.run(ingress.program_on, rig.facts.ifindex, rig.pin_dir)
-        rig.attach().close()
 
 
 @pytest.mark.long

@@ -15,7 +15,6 @@ from farmd.base.waiting import in_loose_thread
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.protocol.values.requests import Depart, Leave
-from farmd.compat.sentences import is_unreachable_gateway
 from farmd.config.farm.values import FarmConfig, Profile
 from farmd.daemon.changes.files import after_undo
 from farmd.daemon.policy.health import shared_groups
@@ -63,7 +62,7 @@ async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
             status = (await nodes.call(peer.name, "GET", "/v1/status", within_s=_PATIENCE_S)).data
             if not all(vote["answers"] for vote in status.get("third_vote", ())):
                 return f"for {peer.name}, the tiebreaker"
-            if any(GATEWAY_UNREACHABLE.matches(one) or is_unreachable_gateway(one) for one in status["problems"]):
+            if any(GATEWAY_UNREACHABLE.matches(problem) for problem in status["problems"]):
                 return f"for {peer.name}, the gateway {config.gateway}"
             return ""
     return None
