@@ -307,13 +307,9 @@ def test_recover_serves_all_clients_from_the_last_of_three_servers(lab, visitors
     assert visitors.take_failed(), "visitors have seen the outage"
 
 
-def test_the_standby_of_an_upgraded_module_proves_itself_once_that_is_turned_on(lab, commits):
-    file = lab.server("node1").path("/etc/farmd/modules/db/module.toml")
-    file.write_text('trial = "auto"\n' + file.read_text())
-
-    must(lab, "node1", "farmctl apply")
-
+def test_the_standby_of_an_upgraded_module_proves_itself(lab, commits):
     standby = lab.api(database.other(database.primary(lab)))
+
     Farm(lab).wait("it has read the rows", lambda: "rows:" in standby.module("db").data["trial"]["text"], seconds=180)
     assert "the standby of db last passed its drill" in must(lab, "node3", "farmctl status")
     assert runs_of_postgresql(commits) == 1

@@ -21,6 +21,7 @@ from tests.lab.reloads import file_of, replaced, rewrite
 from tests.lab.test_apply import NODES, PATIENCE_S, ctl
 from tests.lab.test_faults import part_pid
 from tests.lab.test_reload import nobody_notices
+from tests.released import recordings
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -91,8 +92,8 @@ def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
 
 @pytest.mark.long
 @pytest.mark.rotates(1, group="refusals")
-def test_a_new_timing_is_refused_beside_the_previous_release(make_farm: MakeFarm, tmp_path: Path) -> None:
-    with started_from(previous_release(tmp_path)):
+def test_a_new_timing_is_refused_beside_a_release_that_cannot_read_it(make_farm: MakeFarm, tmp_path: Path) -> None:
+    with started_from(previous_release(tmp_path, recordings.FORMAT_2)):
         farm = make_farm(console=True, balance=False)
     upgrade(farm, "node1", ROOT)
     rewrite(farm, ["node1"], replaced('timing = "default"', OWN))

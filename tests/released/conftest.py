@@ -8,6 +8,6 @@ import pytest
 from tests.released import recordings
 
 
-@pytest.fixture(scope="session", params=recordings.UPGRADABLE)
+@pytest.fixture(scope="session", params=recordings.RECORDED)
 def recorded(request, tmp_path_factory):
     return recordings.unpack(request.param, tmp_path_factory.mktemp("recorded"))

@@ -20,9 +20,13 @@ from pathlib import Path
 
 FOLDER = Path(__file__).with_name("recorded")
 FORMAT_2 = "80bd2e1d"
-PREVIOUS = "f4aa1ade"
-UPGRADABLE = (FORMAT_2, PREVIOUS)
+FORMAT_3 = "f4aa1ade"
+FORMAT_4 = "8c51dd8b"
+RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4)
+"""What these have stored opens for ever. Format 1 has other files: see `test_first_release`."""
+UPGRADABLE = RECORDED[-2:]
 """The releases whose clusters are upgraded while they serve."""
+PREVIOUS = RECORDED[-1]
 _NAMED_BY_USERS = {"pairs", "resources", "settings", "datagrams_dropped", "mounted", "copies", "here"}
 """Objects whose keys are data."""
 

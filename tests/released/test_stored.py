@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What real servers of the previous release have stored opens whole: see `recordings`."""
+"""What real servers of each release have stored opens whole: see `recordings`."""
 
 from __future__ import annotations
 
@@ -135,8 +135,10 @@ def test_a_backup_restores_the_files_of_the_cluster(recorded, loaded, state, tmp
 @pytest.mark.root
 @pytest.mark.parametrize("last", ["settled", "committed", "interrupted"])
 def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
-    """Shared paths came with format 3. `tests/acceptance` rolls back to a version of that release."""
-    folder = next(recordings.unpack("f4aa1ade", tmp_path).glob("node2/var/lib/farmd/sync/**/ledger.json")).parent
+    """Shared paths came with format 3, which has trees instead of packs."""
+    folder = next(
+        recordings.unpack(recordings.FORMAT_3, tmp_path).glob("node2/var/lib/farmd/sync/**/ledger.json")
+    ).parent
     ledger = VersionLedger(folder)
     store = PathStore(folder, "/srv/site", "seed")
     history = ledger["/srv/site"].history
@@ -154,3 +156,18 @@ def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
 
     assert pages == {"first": b"first\n"} | ({} if last == "interrupted" else {"second": b"second\n"})
     assert [one.name for one in store.folder.iterdir()] == ["1.pack"]
+
+
+@pytest.mark.parametrize("node", ["node1", "node2"])
+def test_the_packed_versions_of_a_shared_path_are_there(tmp_path, node):
+    """`tests/acceptance` rolls back to a version of that release."""
+    state = recordings.unpack(recordings.FORMAT_4, tmp_path) / node / "var/lib/farmd"
+    folder = next(state.glob("sync/**/ledger.json")).parent
+    record = VersionLedger(folder)["/srv/site"]
+    store = PathStore(folder, "/srv/site", json.loads((state / "sync/settings.json").read_text())["seed"])
+
+    with closing(store.packs):
+        store.packs.load()
+        pages = [store.packs.get(store.manifest(record, version).entry("page").data) for version in record.history]
+
+    assert pages == [b"first\n", b"second\n"]

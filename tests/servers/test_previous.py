@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cluster of format 2 is upgraded while PostgreSQL serves, fails over, and goes back.
+"""A cluster of the last release but one is upgraded while PostgreSQL serves, fails over, and goes back.
 
 `tests/acceptance` upgrades the latest release.
 The tests with the fixture `lab` are the steps of one story, in their order.
@@ -43,7 +43,7 @@ for place in ("etcd://127.0.0.1:2379", "https://127.0.0.1/bucket"):  # Nothing c
 
 @pytest.fixture(scope="module")
 def previous() -> Path:
-    return recordings.package(recordings.FORMAT_2)
+    return recordings.package(recordings.UPGRADABLE[0])
 
 
 @pytest.fixture(scope="module")

@@ -305,8 +305,9 @@ def test_a_node_that_loses_power_with_an_unflushed_release_returns_with_the_publ
 @mishap
 def test_versions_pass_both_ways_beside_a_release_without_packs(make_servers, package):
     lab = make_servers(len(NODES), clients=1)
+    previous = recordings.package(recordings.FORMAT_3)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(lambda node: lab.server(node).install(recordings.package()), NODES))
+        list(pool.map(lambda node: lab.server(node).install(previous), NODES))
     form(lab)
     must(lab, "node1", """printf '\\n[[shared]]\\npath = "/srv"\\n' >> /etc/farmd/farm.toml; farmctl apply""")
     must(lab, "node1", "echo 1 > /srv/page; farmctl sync")
