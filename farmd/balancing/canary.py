@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from farmd.balancing.outliers import FEW_CLIENTS, PROOF, RELAPSE, find_evidence
 from farmd.balancing.tallies import Symptom, Votes, pooled, timeless
 from farmd.model.rolling import CanaryData
+from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import Outcomes
 
 _ERRORS = (Symptom.ERROR, Symptom.LOGGED_ERROR)
@@ -19,6 +20,7 @@ class TrialClients:
     def __init__(self) -> None:
         self._seen = [0] * len(Symptom)
         self._bad = [0] * len(Symptom)
+        self.statuses = StatusCounts()
 
     def add(self, symptoms: Mapping[Symptom, Outcomes]) -> None:
         """Take in one sample. A quick answer makes up for a cold cache, but a good page not for a broken one."""
@@ -44,6 +46,11 @@ def judge_canary(own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, li
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], PROOF):
             found["slowness"] = evidence.text
     return found
+
+
+def without_statuses(trials: Mapping[str, TrialClients]) -> list[str]:
+    """Return the groups that have answered clients, and whose error pages would have passed for good ones."""
+    return [group for group, trial in trials.items() if trial.statuses.answers and not trial.statuses.are_seen]
 
 
 def _clients(votes: Sequence[Votes]) -> int:

@@ -447,6 +447,10 @@ class ServiceTrafficData(TypedDict):
     resets: int
     errors: int
     """Answers with a status from 500 to 599, in plain HTTP/1 or by an access log."""
+    statuses: NotRequired[int]
+    """Answers in plain HTTP/1, whose status the kernel has read."""
+    logged_requests: NotRequired[int]
+    """Clients' requests in the access logs. Only of these and of `statuses` is it known whether they are errors."""
     waiting: int
     """Requests that have no answer now."""
     answers_by_time: list[int]

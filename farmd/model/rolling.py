@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 ROLL_LEASE_S = 30
 """Longer than a sync agent needs to revert a release whose deployment has died."""
@@ -81,3 +81,5 @@ class CanaryData(TypedDict):
     """Both sides have had enough clients for a failure to show."""
     failure: str
     slowness: str
+    without_statuses: NotRequired[list[str]]
+    """The services of whose answers it has seen no HTTP statuses, so that error pages would not have shown."""

@@ -72,6 +72,7 @@ class RuleTraffic:
             "bytes_out": self.bytes_out,
             "resets": self.resets,
             "errors": self.errors,
+            "statuses": self.statuses,
             "waiting": self.waiting,
             "answers_by_time": list(self.answers),
             "response_seconds": self.waited_us / 1e6,

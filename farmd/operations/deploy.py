@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import counted
+from farmd.base.phrases import counted, listed
 from farmd.findings.catalogue import rolling as found
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED
 from farmd.model.rolling import CanaryData
@@ -169,7 +169,13 @@ class _Rollout:
             raise found.CANARY_FAILED.error(node=node, cause=cause)
         yield from self._roll.check(node)
         clients = counted(verdict["clients"], "client")
-        if verdict["is_conclusive"]:
+        if verdict["is_conclusive"] and (unseen := verdict.get("without_statuses")):
+            text = (
+                f"{node}: its {clients} got answers in time, but farmd saw no HTTP statuses of {listed(unseen)}, so "
+                "error pages would have passed. HTTPS needs the site's access log: see `farmctl help own-service`"
+            )
+            yield Progress("judged", text, node, verdict, kind="warning")
+        elif verdict["is_conclusive"]:
             yield Progress("judged", f"{node}: its {clients} fared no worse than the others'", node, verdict)
         else:
             text = f"there was too little traffic to judge {node}, which had {clients}"

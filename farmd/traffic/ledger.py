@@ -3,13 +3,15 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
 from farmd.traffic.history import TrafficPoint, TrafficRecorder
+from farmd.traffic.log_watch import LogWatch
 
 if TYPE_CHECKING:
     from farmd.model.answers import ServiceTrafficData
@@ -24,19 +26,34 @@ _LOG_DELAY_S = 10.0
 class TrafficLedger:
     """Turns readings of the meter's counters into figures."""
 
-    def __init__(self, services: Mapping[int, str], recorders: Sequence[TrafficRecorder]) -> None:
-        """`services` has the service of each rule, by the rule's index."""
+    def __init__(
+        self, services: Mapping[int, str], recorders: Sequence[TrafficRecorder], logged_rules: Collection[int] = ()
+    ) -> None:
+        """`services` has the service of each rule, by the rule's index. `logged_rules` are for HTTPS with a log."""
         self._services = services
         self._recorders = recorders
         self._rules: Mapping[int, RuleTraffic] = {}
         self._readings: deque[tuple[float, Mapping[str, RuleTraffic]]] = deque(maxlen=RECENT_READINGS + 1)
+        self._logged: deque[Counter[str]] = deque([Counter()], maxlen=RECENT_READINGS + 1)
+        """At each of the readings, the requests that access logs had shown since the first."""
+        self._logged_rules = logged_rules
+        self._watches = {services[index]: LogWatch() for index in logged_rules}
         self._began_s = 0.0
         self._active_s: dict[str, float] = {}
         self._unlogged: dict[str, tuple[float, int]] = {}
         """The errors that the kernel has counted and no log has shown yet, with the time of the last."""
 
-    def add(self, now_s: float, rules: Mapping[int, RuleTraffic], logged_errors: Mapping[str, int]) -> None:
-        """Take the counters of all rules, and the errors that access logs have shown since the last reading."""
+    def add(
+        self,
+        now_s: float,
+        rules: Mapping[int, RuleTraffic],
+        logged_errors: Mapping[str, int],
+        logged_requests: Mapping[str, int],
+    ) -> dict[str, StatusCounts]:
+        """Take the counters of all rules, and what access logs have shown since the last reading.
+
+        Returns the counts of statuses since then, by service.
+        """
         before = self._rules
         self._rules = rules
         if not self._readings:
@@ -45,27 +62,44 @@ class TrafficLedger:
                 totals[name] += RuleTraffic(waiting=rules[index].waiting)
             self._began_s = now_s
             self._readings.append((now_s, totals))
-            return
-        news = dict.fromkeys(logged_errors, NO_TRAFFIC)
+            return {}
+        news = dict.fromkeys([*logged_errors, *logged_requests], NO_TRAFFIC)
+        secure = dict.fromkeys(self._watches, NO_TRAFFIC)
         for index, name in self._services.items():
             if rules[index] is not before[index] and rules[index] != before[index]:
                 news[name] = news.get(name, NO_TRAFFIC) + rules[index] - before[index]
+                if index in self._logged_rules:
+                    secure[name] += rules[index] - before[index]
         last_s, last = self._readings[-1]
         totals = dict(last)
         points = {}
+        counts = {}
         for name, new in news.items():
             errors = self._errors(name, now_s, new.errors, logged_errors.get(name, 0))
             totals[name] += replace(new, errors=errors)
             points[name] = TrafficPoint(sum(new.answers), new.bytes_in + new.bytes_out, errors, new.waited_us / 1e6)
+            counts[name] = StatusCounts(sum(new.answers), new.statuses, logged_requests.get(name, 0))
             self._active_s[name] = now_s
         self._readings.append((now_s, totals))
         for recorder in self._recorders:
             recorder.add(now_s, now_s - last_s, points)
+        self._logged.append(self._logged[-1] + Counter(logged_requests))
+        for name, watch in self._watches.items():
+            watch.add(now_s, secure[name], counts.get(name, StatusCounts()))
+        return counts
+
+    def silent_logs(self) -> list[str]:
+        """Return the services whose access logs get nothing of their HTTPS traffic."""
+        return [name for name, watch in self._watches.items() if watch.is_silent]
 
     def totals(self) -> list[ServiceTrafficData]:
         """Return each service's traffic since the first reading."""
         now_s, totals = self._readings[-1] if self._readings else (0.0, {})
-        return [one.as_data(name, now_s - self._began_s) for name, one in totals.items()]
+        logged = self._logged[-1]
+        return [
+            total.as_data(name, now_s - self._began_s) | {"logged_requests": logged[name]}
+            for name, total in totals.items()
+        ]
 
     def recent(self) -> list[ServiceTrafficData]:
         """Return the last seconds of each service that has recent clients."""
@@ -73,8 +107,10 @@ class TrafficLedger:
             return []
         first_s, first = self._readings[0]
         now_s, totals = self._readings[-1]
+        logged = self._logged[-1] - self._logged[0]
         return [
             replace(totals[name] - first[name], waiting=totals[name].waiting).as_data(name, now_s - first_s)
+            | {"logged_requests": logged[name]}
             for name, active_s in self._active_s.items()
             if now_s - active_s <= CLIENTS_S or totals[name].waiting
         ]

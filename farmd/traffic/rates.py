@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import WAITS_MS
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ class TrafficRates:
     waiting: int
     response_mean_seconds: float | None
     response_p95_seconds: float | None
+    has_statuses: bool
+    """The HTTP statuses of the answers were seen. Otherwise `errors_per_second` may be too low."""
 
     @property
     def bytes_per_second(self) -> float:
@@ -35,9 +38,12 @@ class TrafficRates:
 
     @property
     def error_ratio(self) -> float | None:
-        """Errors by answers. A log has each stream of HTTP/2, so it may show more errors than the meter has answers."""
+        """Errors by answers; None if errors would not have shown.
+
+        A log has each stream of HTTP/2, so it may show more errors than the meter has answers.
+        """
         whole = max(self.requests_per_second, self.errors_per_second)
-        return self.errors_per_second / whole if whole else None
+        return self.errors_per_second / whole if whole and (self.has_statuses or self.errors_per_second) else None
 
     def share_of(self, whole: TrafficRates) -> float | None:
         """Return its part of the requests of `whole`. Without any, as with UDP, that of the bytes from clients."""
@@ -52,6 +58,8 @@ def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
     answers = [sum(rates) for rates in zip(*by_node, strict=False)]
     requests = sum(answers)
     waited_s = sum(one["response_seconds"] / one["seconds"] for one in parts)
+    plain = sum(part.get("statuses", 0) / part["seconds"] for part in parts)  # release 8c51dd8b counts neither
+    logged = sum(part.get("logged_requests", 0) / part["seconds"] for part in parts)
     return TrafficRates(
         connections_per_second=sum(one["connections"] / one["seconds"] for one in parts),
         requests_per_second=requests,
@@ -62,6 +70,7 @@ def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
         waiting=sum(one["waiting"] for one in parts),
         response_mean_seconds=waited_s / requests if requests else None,
         response_p95_seconds=_quantile_s(answers, 0.95) if requests else None,
+        has_statuses=StatusCounts(requests, plain, logged).are_seen,
     )
 
 

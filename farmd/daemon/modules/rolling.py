@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 
 from starlette.requests import Request
 
-from farmd.balancing.canary import judge_canary
+from farmd.balancing.canary import judge_canary, without_statuses
 from farmd.balancing.tallies import Votes
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.errors import FarmError
@@ -320,7 +320,10 @@ class RollingNode(Controller):
         own = await self._votes(request)
         answers = await self._nodes.call_all("GET", f"{roll_path(self._lease.ident)}/votes", within_s=_PEERS_S)
         said = (one.data for node in self._nodes.others if not isinstance(one := answers[node], FarmError))
-        return judge_canary(own, [{name: [Votes(*each) for each in one[name]] for name in one} for one in said])
+        verdict = judge_canary(own, [{name: [Votes(*each) for each in one[name]] for name in one} for one in said])
+        trials = self._balancing.trial.items() if self._balancing else ()
+        verdict["without_statuses"] = without_statuses({self._config.groups[at].name: trial for at, trial in trials})
+        return verdict
 
 
 def _is_script(supervisor: ModuleSupervisor, name: str) -> bool:

@@ -7,6 +7,7 @@ import asyncio
 import json
 from collections import Counter
 from contextlib import closing
+from dataclasses import replace
 
 from starlette.requests import Request
 
@@ -22,9 +23,14 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepRe
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
+from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.model.answers import BusiestClients, TrafficHistoryData
+from farmd.model.rules import Protocol
+from farmd.model.statuses import StatusCounts
 from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
 from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
+
+_HTTPS_PORTS = (443, 8443)
 
 
 class TrafficMonitor(Controller):
@@ -45,9 +51,10 @@ class TrafficMonitor(Controller):
         self._services = {rule.index: config.groups[rule.group].name for rule in config.rules}
         self._file = StateFile(config.run_dir / "traffic.json", list(map(TrafficRecorder, STEPS_S)), _decode, _encode)
         self._recorders = self._file.read()
-        self._logged = Counter[str]()
+        self._logged_errors = Counter[str]()
+        self._logged_requests = Counter[str]()
         self._sample = SharedAnswer(lambda: asyncio.to_thread(busiest_clients, config), SAMPLE_S / 2)
-        self.ledger = TrafficLedger(self._services, self._recorders)
+        self.ledger = TrafficLedger(self._services, self._recorders, logged_https_rules(config))
 
     async def run(self) -> None:
         """Take steps until cancelled. Then save the history: farmd restarts for each change of the configuration."""
@@ -59,14 +66,24 @@ class TrafficMonitor(Controller):
 
     async def step(self) -> StepResult:
         """Take a reading."""
-        logged = self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
-        self.ledger.add(boot_ns() / 1e9, self._meter.totals(self._services), logged - self._logged)
-        self._logged = logged
-        return StepResult(again_s=to_next(1.0, 0.5))  # Readings that are too close give no rate.
+        errors = self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
+        requests = self._balancing.logged_requests()
+        rules = self._meter.totals(self._services)
+        counts = self.ledger.add(boot_ns() / 1e9, rules, errors - self._logged_errors, requests - self._logged_requests)
+        self._logged_errors = errors
+        self._logged_requests = requests
+        for group, clients in self._balancing.trial.items():
+            clients.statuses += counts.get(self._config.groups[group].name, StatusCounts())
+        findings = [
+            ACCESS_LOG_SILENT(module=name, paths=list(map(str, self._config.access_logs[self._groups[name]])))
+            for name in self.ledger.silent_logs()
+        ]
+        return StepResult(findings, again_s=to_next(1.0, 0.5))  # Readings that are too close give no rate.
 
     async def show(self) -> ControllerStatus:
         """The last seconds of each service that has clients."""
-        return ControllerStatus([one | {"clients": self._clients(one["service"])} for one in self.ledger.recent()])
+        recent = [traffic | {"clients": self._clients(traffic["service"])} for traffic in self.ledger.recent()]
+        return replace(await super().show(), data=recent)
 
     def _clients(self, service: str) -> dict[str, list[int]]:
         """Return how the clients of the last seconds have fared; on a quiet site, those of the last minute."""
@@ -91,6 +108,17 @@ class TrafficMonitor(Controller):
         """Sample the packets for a second."""
         Query(request, set())
         return {"clients": await self._sample.get()}
+
+
+def logged_https_rules(config: FarmConfig) -> set[int]:
+    """Return the rules whose requests should stand in a log. A proxy's other ports may carry any protocol."""
+    checks = (check for module in config.modules for check in module.checks)
+    ports = {*_HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
+    return {
+        rule.index
+        for rule in config.rules
+        if rule.group in config.access_logs and rule.protocol is Protocol.TCP and any(at in rule.ports for at in ports)
+    }
 
 
 def _decode(text: str) -> list[TrafficRecorder]:

@@ -21,3 +21,13 @@ ACCESS_LOG_NOT_UNDERSTOOD = warning(
     "`access_log` with `farmctl module edit`",
     runbook="own-service",
 )
+ACCESS_LOG_SILENT = warning(
+    "access-log-silent",
+    "module {module} has HTTPS clients, but they leave no lines in its access logs ({paths:,}), so farmd sees none of "
+    "their errors",
+    "If a site has a log of its own, run `farmctl module add nginx` or `apache` again, or correct `access_log` with "
+    "`farmctl module edit {module}`. If the log is buffered, have it flushed every second",
+    runbook="own-service",
+    caused_by=(ACCESS_LOG_UNREADABLE, ACCESS_LOG_NOT_UNDERSTOOD),
+    after_s=10.0,
+)

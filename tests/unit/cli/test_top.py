@@ -46,6 +46,16 @@ def test_a_slow_node_is_named_first_and_stays_when_the_others_are_folded():
     assert [line for line in lines if line.startswith(("├", "└"))] == ["└ node3 slow 25% 25% 5.0 10 101k 300ms 0% ▁ ·▆"]
 
 
+def test_a_node_that_has_seen_no_statuses_shows_a_dash_for_its_errors():
+    visit_website(cluster := Cluster(), slow=["node3"])
+    cluster.said["node3"]["traffic"][0]["statuses"] = 0
+    reading = reading_of(cluster)
+
+    assert "└ node3 slow 25% 25% 5.0 10 101k 300ms - ▁ ·▆" in shown(reading, height=12)
+    (website,) = (service for service in reading.as_data()["services"] if service["name"] == "website")
+    assert [node["traffic"]["has_statuses"] for node in website["nodes"]] == [True, True, False, True]
+
+
 def test_an_outage_stands_at_the_top_with_its_remedy():
     close_website(cluster := Cluster(), *NODES)
     lines = shown(reading_of(cluster))

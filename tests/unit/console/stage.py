@@ -190,7 +190,7 @@ def visit_website(cluster: Cluster, *, slow=(), failing=(), clients: int = 20, s
     for node, status in cluster.said.items():
         took_ms = slow_ms if node in slow else 20
         answers = tuple(100 * (step == took_ms.bit_length()) for step in range(15))
-        counted = RuleTraffic(50, 10**4, 10**6, 0, 100 * (node in failing), 0, answers, 100_000 * took_ms)
+        counted = RuleTraffic(50, 10**4, 10**6, 0, 100 * (node in failing), 0, answers, 100_000 * took_ms, 100)
         votes = {f"late_{late_ms}_ms": [clients * (took_ms > late_ms), clients] for late_ms in DEADLINES_MS}
         votes["error"] = [clients * (node in failing), clients]
         status["traffic"] = [counted.as_data("website", 10) | {"clients": votes}]

@@ -2,6 +2,7 @@
 """From readings of the meter to rates, totals and histories."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
@@ -17,16 +18,16 @@ PAGES = RuleTraffic(5, 100, 900, answers=(*[0] * 5, 10, *[0] * 9), waited_us=200
 class Node:
     def __init__(self):
         self.recorder = TrafficRecorder(5)
-        self.ledger = TrafficLedger({1: "web", 2: "web", 3: "dns"}, [self.recorder])
+        self.ledger = TrafficLedger({1: "web", 2: "web", 3: "dns"}, [self.recorder], logged_rules={2})
         self.counters = dict.fromkeys((1, 2, 3), RuleTraffic(9999, 9999, errors=9999))  # Of an earlier farmd.
         self.now_s = 999
         self.run(1, {})
 
-    def run(self, seconds, each_second, **logged):
+    def run(self, seconds, each_second, lines=None, **logged):
         for _ in range(seconds):
             self.now_s += 1
             self.counters = {rule: one + each_second.get(rule, NO_TRAFFIC) for rule, one in self.counters.items()}
-            self.ledger.add(self.now_s, self.counters, logged)
+            self.ledger.add(self.now_s, self.counters, logged, lines or {})
         return self
 
 
@@ -49,6 +50,45 @@ def test_the_share_of_udp_goes_by_bytes():
 def test_an_error_that_kernel_and_log_both_show_counts_once(later_s, errors):
     node = Node().run(1, {1: RuleTraffic(errors=4)}).run(later_s, {}).run(2, {}, web=5)
     assert node.ledger.totals()[0]["errors"] == errors
+
+
+PLAIN = replace(PAGES, statuses=10)
+
+
+@pytest.mark.parametrize(
+    ("traffic", "lines", "shown", "is_silent"),
+    [
+        ({1: PLAIN}, 0, "0%", False),
+        ({2: PAGES}, 10, "0%", False),
+        ({1: PLAIN, 2: PAGES}, 20, "0%", False),
+        ({1: PLAIN, 2: PAGES}, 5, "0%", False),
+        ({2: PAGES}, 0, "", True),
+        ({1: PLAIN, 2: PAGES}, 10, "", True),
+        ({1: PAGES}, 0, "", False),
+        ({2: replace(PAGES, connections=0)}, 0, "", False),
+    ],
+    ids=["plain", "TLS", "both", "only TLS logged", "no lines", "only redirects logged", "not HTTP", "WebSockets"],
+)
+def test_no_errors_are_shown_only_if_statuses_were_seen(traffic, lines, shown, is_silent):
+    node = Node().run(30, traffic, {"web": lines})
+
+    assert percent_text(rates_of(node.ledger.recent()).error_ratio) == shown
+    assert node.ledger.silent_logs() == ["web"] * is_silent
+
+
+def test_errors_that_were_seen_are_shown_also_if_most_statuses_were_not():
+    node = Node().run(30, {1: replace(PLAIN, errors=10), 2: PAGES})
+
+    assert rates_of(node.ledger.recent()).error_ratio == 0.5
+
+
+def test_a_buffered_log_is_not_silent_but_one_that_has_stopped_is():
+    node = Node()
+    for _ in range(3):
+        assert node.run(1, {2: PAGES}, {"web": 3000}).run(300, {2: PAGES}).ledger.silent_logs() == []
+
+    assert node.run(900, {2: PAGES}).ledger.silent_logs() == ["web"]
+    assert node.run(10, {2: PAGES}, {"web": 10}).ledger.silent_logs() == []
 
 
 def test_a_history_survives_a_restart_with_a_gap_and_is_bounded():

@@ -7,7 +7,7 @@ import socket
 from dataclasses import replace
 from unittest.mock import Mock
 
-from farmd.balancing.canary import TrialClients, judge_canary
+from farmd.balancing.canary import TrialClients, judge_canary, without_statuses
 from farmd.balancing.tallies import Symptom
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.checks.watch import CheckWatch, PollPace
@@ -20,6 +20,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.routes import NoBody
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_LAPSED
 from farmd.host.net.silent_sockets import silent_sockets
+from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import Outcomes
 from farmd.model.unavailability import Unavailability
 from farmd.stories.book import QUIET_MS
@@ -138,6 +139,15 @@ def test_a_canary_fails_for_a_broken_page_unless_the_others_have_it_too():
     assert not judge_canary(votes(5, 20), [votes(40, 200)])["failure"]
     assert not judge_canary(votes(1, 20), [votes(0, 200)])["failure"]
     assert not judge_canary(votes(5, 20), [])["is_conclusive"]
+
+
+def test_a_canary_names_the_services_whose_statuses_it_has_not_seen():
+    counts = {"plain": (90, 90, 0), "logged": (90, 0, 120), "redirects logged": (90, 10, 10), "idle": (0, 0, 0)}
+    trials = {name: TrialClients() for name in counts}
+    for name, trial in trials.items():
+        trial.statuses += StatusCounts(*counts[name])
+
+    assert without_statuses(trials) == ["redirects logged"]
 
 
 def test_a_check_that_fails_during_a_turn_is_no_failover():
