@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """farmd beside HAProxy on the same three nodes: what clients get when one node is bad, and what a request costs.
 
-    python -m bench.balancers [CASE...]
+    python -m bench.balancers [CASE...] [--column NAME]...
 
+browsers-slow, browsers-frozen, browsers-errors, cdn-errors
+                        The reference site on whole servers, after `make deb`. Visitors keep their connections, and
+                        one node's application gets the fault. The columns are a HAProxy that repeats failed requests,
+                        and farmd with each affinity. `kept` stands for these four.
 slow, frozen, errors    One node's application has the fault, from the second of 20 seconds on. Each request is a new
-                        connection. HAProxy is in mode http, with `leastconn`, a health check and `observe layer7`.
+                        connection, and farmd has `client-ip-port`. HAProxy is in mode http, with `leastconn`, a health
+                        check and `observe layer7`.
 tls-slow, ...           The same with TLS and keep-alive. HAProxy ends TLS, and speaks plain HTTP to the nodes.
 cost                    wrk against nginx. All hosts share the cores, so the rate shows a request's whole cost.
 meter                   The same, with farmd's measuring on and off.
 
-All cases take seven minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
+All cases take twelve minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
 """
 
 from __future__ import annotations
@@ -17,14 +22,15 @@ from __future__ import annotations
 import argparse
 import os
 import statistics
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any
 
+from bench import haproxy, kept_connections
 from bench.cost.meter import cost_of_measuring
 from bench.report import percentile, publish
 from farmd.lab import load, netns
@@ -44,9 +50,8 @@ FAULTS = {
     for prefix, pattern in (("", PLAIN), ("tls-", TLS_KEEP_ALIVE))
 }
 """The two groups take turns, so each has a minute in which to recover."""
-CASES = (*FAULTS, "cost", "meter")
+CASES = (*kept_connections.CASES, *FAULTS, "cost", "meter")
 _NODES = ("node1", "node2", "node3")
-_PROXY_HOST = "client2"
 _WRK_OPTIONS = {"kept alive": [], "new connections": ["-H", "Connection: close"]}
 _COST_ROUNDS = 9
 _METER_GOAL_PERCENT = 3
@@ -58,25 +63,22 @@ def main() -> int:
     """Run the bench."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", metavar="CASE", default=CASES)
-    cases = parser.parse_args().cases
+    parser.add_argument(
+        "--column", action="append", choices=kept_connections.COLUMNS, help="of the reference site's table, only this"
+    )
+    given = parser.parse_args()
+    cases = [case for word in given.cases for case in (kept_connections.CASES if word == "kept" else [word])]
     if unknown := set(cases) - set(CASES):
-        parser.error(f"there is no case {', '.join(sorted(unknown))}; choose from {', '.join(CASES)}")
+        parser.error(f"there is no case {', '.join(sorted(unknown))}; choose from kept, {', '.join(CASES)}")
     netns.require_tools(load.WRK | {"haproxy": "haproxy"})
-    lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", pool=True))
-    try:
-        lab.up()
-        farm = Farm(lab)
-        farm.wait_serving(_NODES, seconds=60)
-        found = {
-            "faults": compare_faults(PoolSite(farm), [case for case in cases if case in FAULTS]),
-            "cost": compare_cost(farm) if "cost" in cases else {},
-            "meter": compare_meter(lab) if "meter" in cases else {},
-        }
-    finally:
-        lab.down()
-    if set(cases) == set(CASES):
-        version = netns.tool(["haproxy", "-v"], subject="HAProxy").split()[2].partition("-")[0]
-        method = {"haproxy": version, "rate": RATE, "requests": REQUESTS}
+    found: dict[str, Any] = {"kept": {}, "faults": {}, "cost": {}, "meter": {}}
+    if kept := [case for case in kept_connections.CASES if case in cases]:
+        found["kept"] = kept_connections.compare(kept, given.column or kept_connections.COLUMNS)
+    if set(cases) - set(kept):
+        found |= compare_in_namespaces(cases)
+    if set(cases) == set(CASES) and not given.column:
+        method = {"haproxy": haproxy.version(), "rate": RATE, "requests": REQUESTS}
+        method |= {"kept_rate": kept_connections.RATE, "kept_requests": kept_connections.REQUESTS}
         print(f"written to {publish('balancers', method | found)}")
     missed = list(missed_goals(found))
     print(f"goals missed: {'; '.join(missed) or 'none'}")
@@ -85,6 +87,7 @@ def main() -> int:
 
 def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
     """Yield a few words for each goal that the figures miss."""
+    yield from kept_connections.missed_goals(found["kept"])
     for case, seen in found["faults"].items():
         is_slow = FAULTS[case][0] is PoolFault.SLOW
         for figure, margin in ({"failed": 0, "p95_ms": 0} if is_slow else {"failed": _MORE_FAILED_GOAL}).items():
@@ -96,6 +99,22 @@ def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
     for kind, seen in found["meter"].items():
         if seen["kernel_percent"] + seen["farmd_percent"] - seen["margin_percent"] > _METER_GOAL_PERCENT:
             yield f"meter, {kind}"
+
+
+def compare_in_namespaces(cases: list[str]) -> dict[str, Any]:
+    """Run those of the cases that need no whole servers."""
+    lab = Lab(LabPlan(f"b{os.getpid() % 10**6}", pool=True))
+    try:
+        lab.up()
+        farm = Farm(lab)
+        farm.wait_serving(_NODES, seconds=60)
+        return {
+            "faults": compare_faults(PoolSite(farm), [case for case in cases if case in FAULTS]),
+            "cost": compare_cost(farm) if "cost" in cases else {},
+            "meter": compare_meter(lab) if "meter" in cases else {},
+        }
+    finally:
+        lab.down()
 
 
 def compare_faults(site: PoolSite, cases: list[str]) -> dict[str, Any]:
@@ -167,21 +186,10 @@ listen pool
 """
 
 
-@contextmanager
-def _haproxy(farm: Farm) -> Iterator[Address]:
-    """Run HAProxy until the block ends. It gives its address once it serves."""
-    lab = farm.lab
-    address = lab.plan.host(_PROXY_HOST).addresses[0].ip
-    nodes = {host.name: host.addresses[0].ip for host in lab.plan.serving}
-    config = lab.plan.directory / "haproxy.cfg"
-    config.write_text(haproxy_cfg(address, nodes, lab.plan.home(lab.plan.serving[0]) / CERTIFICATE))
-    ask = ["curl", "--fail", "--noproxy", "*", "--max-time", "2", f"http://{address}:{POOL_PORT}/"]
-    with subprocess.Popen(lab.command(_PROXY_HOST, ["haproxy", "-q", "-f", str(config)])) as process:
-        try:
-            farm.wait("HAProxy serves", lambda: lab.exec("client1", ask).returncode == 0)
-            yield address
-        finally:
-            process.kill()
+def _haproxy(farm: Farm) -> AbstractContextManager[Address]:
+    plan = farm.lab.plan
+    configure = partial(haproxy_cfg, certificate=plan.home(plan.serving[0]) / CERTIFICATE)
+    return haproxy.running(farm, configure, "http", POOL_PORT)
 
 
 @contextmanager

@@ -24,7 +24,7 @@ SUITE = (
     SuiteEntry("notice", 220, "bench.failover.notice --rounds 2", _KEEPALIVED),
     SuiteEntry("fastest", 210, "bench.failover.fastest --adverts-ms 10 20", _KEEPALIVED),
     SuiteEntry("connections", 45, "bench.failover.connections --connections 1700 --rounds 1"),
-    SuiteEntry("balancers", 400, "bench.balancers"),
+    SuiteEntry("balancers", 720, "bench.balancers"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
     SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
     SuiteEntry("filter", 70, "bench.packets.filter --rounds 20"),

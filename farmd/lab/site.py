@@ -37,6 +37,7 @@ MODULE = "nginx"
 HTTPS_PORT = 443
 UNIT = "shop"
 CODE = "/var/www/shop"
+SITE_CONFIG = "/etc/nginx/conf.d/shop.conf"
 SITE_LOG = "/var/log/nginx/shop.log"
 SITE_CERTIFICATE = "/etc/nginx/shop.pem"
 START_S = 2
@@ -145,7 +146,7 @@ class ReferenceSite:
         """Start the site on each server in the place of the lab's own, as it runs before anybody thinks of farmd."""
         files = {f"{CODE}/{path}": text for path, text in release_files("v1").items()}
         files[f"/etc/systemd/system/{UNIT}.service"] = _UNIT_FILE
-        files["/etc/nginx/conf.d/shop.conf"] = _NGINX_SITE
+        files[SITE_CONFIG] = _NGINX_SITE
         files[SITE_CERTIFICATE] = pool.new_certificate(str(VIP))
         for node in self.nodes:
             self.write(node, files)
