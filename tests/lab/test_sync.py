@@ -4,7 +4,10 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -133,3 +136,40 @@ def test_a_node_that_was_away_answers_no_client_until_it_has_the_version(farm, a
 
     farm.wait_serving(NODES, seconds=60)
     assert (home(farm, "node3") / "site/page").read_text() == absence
+
+
+def at_a_terminal(farm: Farm, typed: str, *words: str) -> subprocess.CompletedProcess[str]:
+    keyboard, terminal = pty.openpty()
+    try:
+        os.write(keyboard, typed.encode())
+        command = [sys.executable, "-m", "farmd.cli", "--socket", str(farm.lab.api("node1").path), *words]
+        return subprocess.run(command, stdin=terminal, capture_output=True, text=True, timeout=300, check=False)
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+def test_a_rollback_of_the_configuration_after_a_publication_asks_a_person_and_warns_a_script(make_farm):
+    farm = make_farm(clients=1, console=True)
+    share(farm)
+    (home(farm, "node1") / "site").mkdir()
+    for text in ("first", "second"):
+        (home(farm, "node1") / "site/page").write_text(text)
+        must(farm, "node1", "sync")
+    advice = "`farmctl sync rollback` undoes that version"
+
+    def is_shared() -> bool:
+        return "[[shared]]" in (home(farm, "node1") / "farm.toml").read_text()
+
+    declined = at_a_terminal(farm, "\n", "rollback")
+    shown = " ".join(declined.stderr.split())
+    assert (declined.returncode != 0, is_shared()) == (True, True), declined
+    assert all(words in shown for words in ("-[[shared]]", "this undoes revision 1", "version 2 of site", advice)), (
+        shown
+    )
+
+    script = farmctl(farm, "node1", "rollback")
+    assert (script.returncode, is_shared(), advice in " ".join(script.stderr.split())) == (0, False, True), script
+
+    agreed = at_a_terminal(farm, "y\n", "rollback")
+    assert (agreed.returncode, is_shared(), "sync rollback" in agreed.stderr) == (0, True, False), agreed

@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from farmd.cli.options import agree
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.operations import change
@@ -81,15 +83,20 @@ def rollback(
     session: Session,
     revision: Annotated[int | None, typer.Argument(metavar="REVISION", help="[default: the one before]")] = None,
     alone: AloneOption = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
 ) -> None:
     """Undo the last change of the configuration.
+
+    At a terminal it shows what it would undo, and asks. To undo a deployment or a publication of files, use
+    `farmctl sync rollback`.
 
     If you made the change with `farmctl apply`, a second rollback undoes the first one. To go further back, name a
     REVISION that `farmctl history` shows. The keys, the nodes and their addresses stay as they are now.
 
     To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
     """
-    session.follow(change.rollback(session, revision, alone=alone))
+    asks = sys.stdin.isatty() and not (yes or session.json)
+    session.follow(change.rollback(session, revision, alone=alone, agree=agree if asks else None))
 
 
 @verb(any_node=True)

@@ -301,7 +301,7 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
     monkeypatch.setattr("farmd.cli.session.note", note)
     monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
     with pytest.raises(Refused):
-        configuration.rollback(Session.from_environment(), 1)
+        configuration.apply(Session.from_environment())
     assert said[0].startswith("waiting for the servers to agree (")
 
 
