@@ -7,18 +7,21 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from http import HTTPStatus
 from string import punctuation
 from urllib.parse import quote, urldefrag, urljoin, urlsplit
 
 from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine
-from farmd.checks.probe import CheckFailed, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckSymptom, ModuleProbe
 from farmd.checks.tcp import connect, hang_up
 
 _MOST_REDIRECTS = 5
 _MOST_BYTES = 1 << 20
 """How much of a page is read. The text that the page must contain has to be in this part."""
+_PROXY_PAGES = (b"request due to maintenance downtime or capacity", b"No server is available to handle this request")
+"""From the built-in 503 pages of Apache and HAProxy. They send those for a dead backend, where nginx sends 502."""
 
 
 class HttpCheck(ModuleProbe):
@@ -69,9 +72,9 @@ class HttpCheck(ModuleProbe):
         took_s = time.monotonic() - began
         status, body = answer.status, answer.body
         if (status != self._status) if self._status is not None else not 200 <= status < 400:
-            raise CheckFailed(f"{page} answered {status}")
+            raise CheckFailed(f"{page} answered {status}", _symptom(answer))
         if self._text is not None and self._text not in body:
-            raise CheckFailed(f"{page} does not contain {self._text.decode()!r}")
+            raise CheckFailed(f"{page} does not contain {self._text.decode()!r}", _symptom(answer))
         if self._slow_s is not None and took_s > self._slow_s:
             raise CheckFailed(f"{page} took {took_s * 1000:.0f} ms")
         return f"{status} in {took_s * 1000:.0f} ms"
@@ -111,3 +114,13 @@ class HttpCheck(ModuleProbe):
         end = load_der_x509_certificate(seen).not_valid_after_utc
         if end.timestamp() < time.time() + (self._lasts_s or 0):
             raise CheckFailed(f"the certificate of {self._name} ends on {end:%Y-%m-%d}")
+
+
+def _symptom(answer: HttpAnswer) -> CheckSymptom:
+    """What a bad answer says about the application, which may be behind a proxy."""
+    if answer.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT):
+        return CheckSymptom.UNKNOWN
+    refuses = answer.status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS)
+    if refuses and not any(words in answer.body for words in _PROXY_PAGES):
+        return CheckSymptom.DELIBERATE
+    return CheckSymptom.BAD_ANSWER

@@ -6,14 +6,30 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from enum import IntEnum
 from pathlib import Path
 
 from farmd.config.module.values import OtherModule
 from farmd.host.cgroups import ControlGroup
 
 
+class CheckSymptom(IntEnum):
+    """What a failed poll has seen of the application. The higher it is, the less a restart can mend."""
+
+    UNKNOWN = 0
+    """It may be dead, or hang."""
+    BAD_ANSWER = 1
+    """It has answered. If it does so on all nodes, the cause is something that they share."""
+    DELIBERATE = 2
+    """It says that it does not serve now, as with a maintenance page."""
+
+
 class CheckFailed(Exception):
     """What was looked at is not healthy. Its text is the end of a sentence: "nothing listens on 192.0.2.1:80"."""
+
+    def __init__(self, text: str, symptom: CheckSymptom = CheckSymptom.UNKNOWN) -> None:
+        super().__init__(text)
+        self.symptom = symptom
 
 
 class ComingBack(CheckFailed):

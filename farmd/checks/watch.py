@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
-from farmd.checks.probe import CheckFailed, CheckNotRun, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ComingBack, ModuleProbe
 from farmd.model.resources import ResourceState
 from farmd.model.transitions import BEGIN, Transitions
 
@@ -110,7 +110,7 @@ class Standstill:
 
 
 class CheckWatch:
-    """Repeats one check until `stop`. Calls `news` after each poll that changes `good` or `state`."""
+    """Repeats one check until `stop`. Calls `news` after each poll that changes `good`, `state` or `symptom`."""
 
     def __init__(
         self,
@@ -136,6 +136,7 @@ class CheckWatch:
         """How long the last good polls took, oldest first."""
         self.has_timed_out = False
         """The last poll has got no answer."""
+        self._symptoms: deque[CheckSymptom] = deque(maxlen=pace.fall)
         self.is_stale = False
         """No poll has begun and ended since `recheck`."""
         self._is_hurried = False
@@ -147,6 +148,11 @@ class CheckWatch:
     def state(self) -> ResourceState:
         """What the polls together say."""
         return self._steady.state
+
+    @property
+    def symptom(self) -> CheckSymptom:
+        """The mildest of the last `fall` bad polls, so that one timeout does not make an application count as dead."""
+        return max(self._symptoms, default=CheckSymptom.UNKNOWN)
 
     def stop(self) -> None:
         """Stop the check."""
@@ -172,7 +178,7 @@ class CheckWatch:
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
-            before, poll_began_s = (self.good, self.state), loop.time()
+            before, poll_began_s = (self.good, self.state, self.symptom), loop.time()
             self._is_hurried = False
             askers = self._askers
             self._askers = []
@@ -193,7 +199,7 @@ class CheckWatch:
             starts = self.state is ResourceState.INIT and loop.time() - began_s < self._pace.first_s
             if loop.time() >= patient_until and (self.good or not starts):
                 self._steady.add(self.good)
-            if before != (self.good, self.state):
+            if before != (self.good, self.state, self.symptom):
                 self._news()
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
@@ -222,15 +228,17 @@ class CheckWatch:
                 return True, seen, False
             except TimeoutError:
                 self.has_timed_out = True
+                self._symptoms.append(CheckSymptom.UNKNOWN)
                 return False, f"{self._subject} gave no answer within {self._pace.timeout_s:g} s", False
             except CheckNotRun as error:
                 self.not_run = str(error)
             except Exception as error:  # A check that breaks is a failed check, never the end of checking.
                 if not is_lack(error):
                     self.has_timed_out = False
-                    said = isinstance(error, CheckFailed)
-                    text = str(error) if said else f"the check itself failed: {type(error).__name__}: {error}"
-                    return False, text, isinstance(error, ComingBack)
+                    if not isinstance(error, CheckFailed):
+                        error = CheckFailed(f"the check itself failed: {type(error).__name__}: {error}")
+                    self._symptoms.append(error.symptom)
+                    return False, str(error), isinstance(error, ComingBack)
                 self.not_run = "farmd lacks file descriptors, memory or processes"
             self.text = f"farmd cannot run the check: {self.not_run}"
             await asyncio.sleep(_LACK_S)

@@ -10,7 +10,7 @@ from functools import partial
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
 from farmd.checks.percentage import PercentageCheck
-from farmd.checks.probe import BrokenCheck, CheckContext
+from farmd.checks.probe import BrokenCheck, CheckContext, CheckSymptom
 from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
@@ -122,6 +122,12 @@ class ModuleChecks:
     def times_out(self) -> bool:
         """Whether a check that decides about clients has got no answer at all."""
         return any(isinstance(watch, CheckWatch) and watch.has_timed_out for watch in self._counted())
+
+    def symptom(self, resources: Collection[str]) -> CheckSymptom:
+        """Return the gravest symptom that the checks of these resources have seen."""
+        watches = [self._watches.get(name, (None, None))[1] for name in resources]
+        seen = [watch.symptom if isinstance(watch, CheckWatch) else CheckSymptom.UNKNOWN for watch in watches]
+        return min(seen, default=CheckSymptom.UNKNOWN)
 
     def recheck(self, *, passing: bool) -> None:
         """Run the checks that decide about clients now: those that pass, or those that fail."""

@@ -18,6 +18,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
 from farmd.base.waiting import is_set_within
+from farmd.checks.probe import CheckSymptom
 from farmd.compat.sentences import has_failed_too_often
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
@@ -355,6 +356,11 @@ class ModuleSupervisor:
         return self._cause
 
     @property
+    def still_answers(self) -> bool:
+        """Whether all checks that ask for a restart get answers from the application, though bad ones."""
+        return self.checks.symptom(self._due().resources) is not CheckSymptom.UNKNOWN
+
+    @property
     def is_follower(self) -> bool:
         """Whether the module waits only because the application has its leader on another node."""
         electing = {check.resource for check in self.config.checks if check.elects}
@@ -503,7 +509,9 @@ class ModuleSupervisor:
         if self.placement.is_dead and not self.machine.others_can:
             stays = False  # Left as it is, it would never serve again.
         is_due = due.action is not ModuleAction.NONE and not (stays and self.machine.left_ill)
-        if stays and self.placement.is_usable and not self.machine.loops.is_used_up(now_s):
+        if stays and self.checks.symptom(due.resources) is CheckSymptom.DELIBERATE:
+            is_due = False
+        elif stays and self.placement.is_usable and not self.machine.loops.is_used_up(now_s):
             if self.checks.may_pass(due.resources):
                 is_due = False
             elif self.checks.verdict()[0] is False:

@@ -43,7 +43,11 @@ http {
     client_body_temp_path tmp; proxy_temp_path tmp; fastcgi_temp_path tmp; uwsgi_temp_path tmp; scgi_temp_path tmp;
     server {
         listen @PORT@; listen [::]:@PORT@;
-        location /health { if (-e @RUN@/sick) { return 503; } return 200; }
+        location /health {
+            if (-e @RUN@/sick) { return 503; }
+            if (-e @RUN@/backend-dead) { return 502; }
+            return 200;
+        }
         location / { add_header Farm-Connection @NODE@/; return 200 "@NODE@\\n"; }
     }
 }

@@ -112,7 +112,7 @@ def test_a_check_that_fails_on_all_nodes_costs_no_client_and_leaves_them_spread(
     with Newcomers(web.farm.lab.plan, every_s=0.01, port=PORT, ipv6=False) as newcomers:
         try:
             for node in web.nodes:
-                (web.run_dir(node) / "sick").touch()
+                (web.run_dir(node) / "backend-dead").touch()
             web.farm.wait("each has had its turn", have_restarted, seconds=100)
             web.farm.wait("all have clients", lambda: web.serving() == set(web.nodes), seconds=100)
             spread_ns = time.time_ns()
@@ -121,12 +121,33 @@ def test_a_check_that_fails_on_all_nodes_costs_no_client_and_leaves_them_spread(
             problems = web.farm.status("node1")["problems"]
         finally:
             for node in web.nodes:
-                (web.run_dir(node) / "sick").unlink(missing_ok=True)
+                (web.run_dir(node) / "backend-dead").unlink(missing_ok=True)
         web.farm.wait("all are healthy", web.whole, seconds=100)
 
     assert [one for one in newcomers.since(0) if one.fate is not Fate.ANSWERED] == []
     assert max(shares.values()) < 0.6 * shares.total(), shares
-    assert any("503" in one["text"] for one in problems), problems
+    assert any("502" in one["text"] for one in problems), problems
+
+
+def test_a_maintenance_page_on_all_nodes_restarts_nothing_and_costs_no_client(web: LabModule) -> None:
+    masters = [web.master(node) for node in web.nodes]
+
+    with Newcomers(web.farm.lab.plan, every_s=0.01, port=PORT, ipv6=False) as newcomers:
+        try:
+            for node in web.nodes:
+                (web.run_dir(node) / "sick").touch()
+            web.farm.wait("all checks fail", lambda: not any(web.data(node)["serving"] for node in web.nodes))
+            began_ns = time.time_ns()
+            # That is several times as long as the first restart would wait for its turn.
+            web.farm.wait("enough clients have come", lambda: len(newcomers.since(began_ns)) > 1000, seconds=100)
+            assert web.serving() == set(web.nodes)
+        finally:
+            for node in web.nodes:
+                (web.run_dir(node) / "sick").unlink(missing_ok=True)
+        web.farm.wait("all are healthy", web.whole, seconds=100)
+
+    assert [visit for visit in newcomers.since(0) if visit.fate is not Fate.ANSWERED] == []
+    assert [web.master(node) for node in web.nodes] == masters
 
 
 @contextmanager

@@ -102,11 +102,12 @@ class AllNodes(Placement, Controller):
         now = Snapshot(self._config, report)
         is_current = report.has_lease and self._engine.goes_by_our_config(report)
         if not is_current:
-            self._take_turn(frozenset(), frozenset())
+            self._take_turn(frozenset(), frozenset(), is_well_elsewhere=False)
         elif report.started and (view := report.view):
             self._recheck(now)
             serving = frozenset(member.id for member in now.serving(self._group))
-            self._take_turn(serving, view.unavailable[self._group] if view.unavailable else frozenset())
+            out = view.unavailable[self._group] if view.unavailable else frozenset()
+            self._take_turn(serving, out, is_well_elsewhere=now.others_serve(self._group))
             self._limit_weight(now)
         if self._is_unwell() or supervisor.awaits_turn:
             supervisor.reconsider(has_turn=self._turn is Turn.RESTART)
@@ -130,12 +131,14 @@ class AllNodes(Placement, Controller):
             self._supervisor.checks.recheck(passing=False)
         self._unwell = unwell
 
-    def _take_turn(self, serving: frozenset[NodeId], out: frozenset[NodeId]) -> None:
+    def _take_turn(self, serving: frozenset[NodeId], out: frozenset[NodeId], *, is_well_elsewhere: bool) -> None:
         now_s = asyncio.get_running_loop().time()
         self._has_share = self._config.me.id in serving
         self._turns.see(now_s, serving, out)
         supervisor = self._supervisor
-        self._turn = self._turns.decide(now_s, is_due=supervisor.awaits_turn, hangs=supervisor.checks.times_out())
+        # Bad answers on all nodes have a common cause, which a restart does not mend.
+        is_due = supervisor.awaits_turn and (is_well_elsewhere or not supervisor.still_answers)
+        self._turn = self._turns.decide(now_s, is_due=is_due, hangs=supervisor.checks.times_out())
 
     def _limit_weight(self, now: Snapshot) -> None:
         percent, check = self._supervisor.checks.lowest_percentage()

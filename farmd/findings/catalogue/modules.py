@@ -45,8 +45,8 @@ MODULE_NOT_SERVING = warning(
 )
 MODULE_SERVES_UNWELL = MODULE_NOT_SERVING.variant(
     text="module {module} is healthy nowhere, so it keeps its clients on this node: {cause}",
-    remedy="Look at what all nodes need, such as a database. farmd restarts one node at a time, but not the last that "
-    "answers: `farmctl module restart {module}` does",
+    remedy="Look at what all nodes need, such as a database. farmd restarts one node at a time, but not the last, "
+    "and none that answers its http checks: `farmctl module restart {module}` does",
 )
 PRIMARY_NOT_SERVING = MODULE_NOT_SERVING.variant(severity=Severity.ERROR)
 MODULE_STARTING = MODULE_NOT_SERVING.variant(

@@ -11,7 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
-from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
+from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ModuleProbe
 from farmd.cluster.protocol.values.commands import Happened
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
@@ -63,6 +63,7 @@ class _Application(SimService):
     warm_up_s = 0
     starts = 0
     is_sick = False
+    symptom = CheckSymptom.UNKNOWN
     hangs = False
     prints = "fine"
     listens_from_ns = 0
@@ -95,8 +96,10 @@ class _HealthPage(ModuleProbe):
     async def poll(self):
         application = here().service
         await asyncio.sleep(1000 if application.hangs else 0.01)
-        if application.is_sick or not application.listens:
-            raise CheckFailed("the database is away")
+        if not application.listens:
+            raise CheckFailed("nothing listens")
+        if application.is_sick:
+            raise CheckFailed("the database is away", application.symptom)
         return application.prints
 
 

@@ -3,6 +3,7 @@
 
 import pytest
 
+from farmd.checks.probe import CheckSymptom
 from farmd.cluster.protocol.core import Node
 from tests.sim.calm import status
 from tests.sim.joint.placements import serving
@@ -13,8 +14,9 @@ CHECK = '[[check]]\ncommand = "health"\n'
 WEIGHING = CHECK + 'interval = "200ms"\nsets_weight = true\n'
 
 
-def set_sick(world, is_sick=True):
+def set_sick(world, is_sick=True, symptom=CheckSymptom.UNKNOWN):
     for server in world.servers:
+        server.service.symptom = symptom
         server.service.is_sick = is_sick
         server.service.warm_up_s = 3
 
@@ -47,6 +49,41 @@ def test_clients_stay_spread_while_restarts_take_turns_and_when_the_fault_ends(s
         assert watch(world, 6) < 0.5
         assert restarts(world) == [1, 1, 1]
         assert all(one.daemon.eligibility.are_met(GROUP) for one in world.servers)
+
+
+@pytest.mark.parametrize("symptom", [CheckSymptom.BAD_ANSWER, CheckSymptom.DELIBERATE])
+@pytest.mark.parametrize(("seed", "pace"), [(1, ""), (2, "fall = 1\n"), (3, "rise = 3\n")])
+def test_an_application_that_answers_badly_on_all_nodes_is_not_restarted(seed, pace, symptom):
+    with serving(seed, "farm", CHECK + pace) as world:
+        set_sick(world, symptom=symptom)
+        assert watch(world, 25, listening=3) < 0.5
+        assert world.is_served_without()
+        set_sick(world, False)
+        assert watch(world, 9, listening=3) < 0.5
+        assert restarts(world) == [0, 0, 0]
+        assert all(server.daemon.eligibility.are_met(GROUP) for server in world.servers)
+
+
+@pytest.mark.parametrize(
+    ("symptom", "is_restarted"), [(CheckSymptom.BAD_ANSWER, True), (CheckSymptom.DELIBERATE, False)]
+)
+def test_one_node_that_answers_badly_loses_its_clients_and_is_restarted_unless_it_means_to(symptom, is_restarted):
+    with serving(1, "farm", CHECK) as world:
+        sick = world.servers[0]
+        sick.service.is_sick, sick.service.symptom = True, symptom
+        world.wait(20)
+        assert world.is_served_without(sick)
+        assert restarts(world) == [int(is_restarted), 0, 0]
+        sick.service.is_sick = False
+        world.until(world.is_served_without)
+
+
+def test_an_application_that_dies_in_a_maintenance_is_restarted():
+    with serving(1, "farm", CHECK + 'interval = "1s"\n') as world:
+        set_sick(world, symptom=CheckSymptom.DELIBERATE)
+        world.wait(10)
+        world.servers[1].service.symptom = CheckSymptom.UNKNOWN
+        world.until(lambda: restarts(world) == [0, 1, 0])
 
 
 def test_used_up_restarts_leave_all_serving_also_through_a_new_farmd_and_engine():

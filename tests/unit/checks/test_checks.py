@@ -27,7 +27,7 @@ from farmd.checks import watch as watching
 from farmd.checks.dns import DnsCheck, addresses
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
-from farmd.checks.probe import CheckContext, CheckFailed, ComingBack, ModuleProbe
+from farmd.checks.probe import CheckContext, CheckFailed, CheckSymptom, ComingBack, ModuleProbe
 from farmd.checks.watch import CHECK_TRANSITIONS, CheckWatch, PollPace, Steadiness
 from farmd.config.module.values import CheckKind, ModuleCheck, OtherModule
 from farmd.host import systemd
@@ -184,6 +184,33 @@ def test_a_service_whose_process_lives_is_well_although_systemd_does_not_answer(
         assert [asyncio.run(said(check)) for _ in range(2)] == [f"db runs as process {main.pid}"] * 2
     with pytest.raises(KernelError):
         asyncio.run(said(check))
+
+
+@pytest.mark.parametrize(
+    ("status", "page", "symptom"),
+    [
+        (503, "Back at ten", CheckSymptom.DELIBERATE),
+        (429, "", CheckSymptom.DELIBERATE),
+        (
+            503,
+            "<h1>503 Service Unavailable</h1>\nNo server is available to handle this request.",
+            CheckSymptom.BAD_ANSWER,
+        ),
+        (500, "", CheckSymptom.BAD_ANSWER),
+        (404, "", CheckSymptom.BAD_ANSWER),
+        (200, "No database", CheckSymptom.BAD_ANSWER),
+        (502, "", CheckSymptom.UNKNOWN),
+        (504, "", CheckSymptom.UNKNOWN),
+    ],
+)
+async def test_http_tells_a_refusal_from_an_error_and_a_dead_backend(
+    status: int, page: str, symptom: CheckSymptom
+) -> None:
+    async with served(f"HTTP/1.1 {status} X\r\n\r\n{page}".encode()) as port:
+        check = build(ModuleCheck(CheckKind.HTTP, "x", f"http://127.0.0.1:{port}/", text="Welcome"), CheckContext())
+        with pytest.raises(CheckFailed) as failure:
+            await check.poll()
+    assert failure.value.symptom is symptom
 
 
 async def test_a_port_without_tls_is_no_https() -> None:
