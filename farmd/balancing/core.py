@@ -3,9 +3,12 @@
 
 1. A node that is clearly worse than most peers with a full share sheds clients. If it fails the few that are left, it
    takes none for a while.
-2. When nothing speaks against it any more, it returns step by step. Each relapse makes that slower.
+2. When nothing speaks against it any more, it returns step by step. Each relapse makes that slower. After a failure
+   it is on trial until it has given good answers, and goes out again for a single client that it fails.
 3. All nodes together shed at most half of the group's weight.
 4. If the peers fail under the clients that they got, the node takes them back, and sheds more carefully.
+5. A node also sheds if most of its requests fail, whoever makes them. If they then fail on its peers, the clients are
+   the cause: it takes its share back, and no node sheds for them while that lasts.
 """
 
 from __future__ import annotations
@@ -13,10 +16,21 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import inf
+from typing import NamedTuple
 
-from farmd.balancing.outliers import CRITERIA, DOUBT, PROOF, RELAPSE, Evidence, find_evidence
+from farmd.balancing.outliers import (
+    CRITERIA,
+    DOUBT,
+    PROOF,
+    RELAPSE,
+    Evidence,
+    find_evidence,
+    find_relapse,
+    streak_evidence,
+)
 from farmd.balancing.reports import NodeReport
-from farmd.balancing.tallies import RecentClients, Symptom, Tallies, Votes, Window
+from farmd.balancing.streaks import COUNTED, LEAST_FAILURES, FailureStreak
+from farmd.balancing.tallies import HANGS, RecentClients, Symptom, Tallies, Votes, Window
 from farmd.model.traffic import Outcomes
 
 STEPS = (0, 2, 8, 16, 32, 64, 100)
@@ -29,8 +43,8 @@ _ALERT_FRACTION = min(one.least_fraction for one in CRITERIA) / 2
 """A busy node always has a few late clients."""
 _STEP_S = 2.0
 _STEP_WITH_SESSIONS_S = 10.0
-_FAILS_SESSIONS_S = 2.0
-"""A move ends sessions, so a node must have failed its clients for this long."""
+_FAILS_SESSIONS_S = 1.0
+"""A move ends sessions, so errors must have lasted this long. Clients that hang have waited as long already."""
 _SETTLE_S = 2.0
 """The time that queues get after a move, before the node sheds more."""
 _OUT_S = 15.0
@@ -46,6 +60,17 @@ _STRAIN = (*_OVERLOAD, Symptom.LATE_256_MS)
 """Such a short queue may pass. So it counts as an overload only if the peers have had one before."""
 _OVERLOAD_FRACTION = 0.4
 """A peer is overloaded if this part of its clients has one of these symptoms, beyond those that had it before."""
+_FOLLOWS_S = 10.0
+"""Failures that reach the peers so soon after a move have come with the clients."""
+_FOLLOWING_FAILURES = LEAST_FAILURES // 2
+
+
+class FailureWatch(NamedTuple):
+    """How a node that has shed for a streak will know that the failures have followed their clients."""
+
+    symptom: Symptom
+    peers_failures: int
+    until_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +83,8 @@ class ShareState:
     moved_s: float = -inf
     is_rising: bool = False
     suspect_since_s: float | None = None
+    failed_s: float = -inf
+    """When it last failed clients, or came back from being out."""
     doubted_s: float = -inf
     """When something last spoke against more clients."""
     ejections: int = 0
@@ -70,6 +97,11 @@ class ShareState:
     """The percentage that the peers need it to take."""
     floor_s: float = -inf
     overloads: int = 0
+    is_cleared: bool = False
+    """It has given good answers since the evidence."""
+    watch: FailureWatch | None = None
+    blames_clients: bool = False
+    """See `NodeReport`."""
 
     @property
     def symptom(self) -> Symptom | None:
@@ -79,8 +111,7 @@ class ShareState:
     @property
     def is_failing(self) -> bool:
         """Whether the node has failed its clients, and has not yet shown that this is over."""
-        is_back = self.is_rising and self.percent > max(STEPS[1], self.floor)
-        return self.evidence is not None and self.evidence.criterion.is_failure and not is_back
+        return self.evidence is not None and self.evidence.criterion.is_failure and not self.is_cleared
 
 
 def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
@@ -89,7 +120,9 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     `peers` are the other nodes that serve the group, or that take no clients by their own decision.
     """
     now_s = own.at_s
-    state = _forget(state, now_s)
+    state = _forget(state, own, peers)
+    if (watch := state.watch) and _failures(peers, watch.symptom) >= watch.peers_failures:
+        return ShareState(moved_s=now_s, is_rising=True, blames_clients=True)
     full = [one for one in peers if one.percent == FULL]
     # Nodes that shed in the same moment may exceed the half. The one with the higher number gives way.
     if state.percent < (least := _least_percent(own, peers, [one for one in peers if one.node < own.node])):
@@ -100,39 +133,91 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
         return replace(_move(state, now_s, floor), floor=floor, floor_s=now_s, overloads=state.overloads + 1)
     if not state.percent:
         is_due = now_s - state.moved_s >= _doubled(_OUT_S, state.ejections - 1, _LONGEST_OUT_S)
-        return _move(state, now_s, STEPS[1]) if is_due else state
+        return replace(_move(state, now_s, STEPS[1]), failed_s=now_s) if is_due else state
 
     has_sessions = any(one.has_sessions for one in (own, *peers))
-    state, evidence = _confirm(state, own, full, has_sessions=has_sessions)
+    state = _clear(state, own)
+    suspicion = _suspect(state, own, peers, has_sessions=has_sessions)
+    state, evidence = _confirm(state, now_s, suspicion, full, has_sessions=has_sessions)
     if evidence is not None:
+        if evidence.criterion.counts_requests and state.percent == FULL:
+            enough = 2 * _failures(peers, evidence.criterion.symptom) + _FOLLOWING_FAILURES
+            state = replace(state, watch=FailureWatch(evidence.criterion.symptom, enough, now_s + _FOLLOWS_S))
         return _shed(state, now_s, evidence, full, max(state.floor, _least_percent(own, peers, peers)))
     if state.evidence is None:
         return state
+    if suspicion is not None:
+        return replace(state, doubted_s=now_s)
     if find_evidence(own.tallies, [one.tallies for one in full], DOUBT, only_failures=state.percent == FULL):
         return replace(state, doubted_s=now_s)
     return _rise(state, now_s, _STEP_WITH_SESSIONS_S if has_sessions else _STEP_S)
 
 
-def _forget(state: ShareState, now_s: float) -> ShareState:
-    if state.evidence is None and _FORGET_S < now_s - state.moved_s < inf:
+def _forget(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
+    now_s = own.at_s
+    if state.watch and now_s > state.watch.until_s:
+        state = replace(state, watch=None)
+    if state.blames_clients and all(_failures((own, *peers), symptom) < _FOLLOWING_FAILURES for symptom in COUNTED):
+        state = replace(state, blames_clients=False)
+    if state.evidence is None and not state.blames_clients and _FORGET_S < now_s - state.moved_s < inf:
         return ShareState()
     if state.floor and now_s - state.floor_s >= _doubled(_STEP_S, state.overloads, _LONGEST_STEP_S):
         return replace(state, floor=_below(state.floor), floor_s=now_s)
     return state
 
 
+def _failures(nodes: Sequence[NodeReport], symptom: Symptom) -> int:
+    return sum(node.failures[COUNTED.index(symptom)] for node in nodes)
+
+
+def _clear(state: ShareState, own: NodeReport) -> ShareState:
+    """End a failure once most clients get good answers. Without clients nothing is known."""
+    if not state.is_failing or state.symptom is None or own.at_s - state.failed_s < _TRIAL_S:
+        return state
+    votes = own.tallies[state.symptom][Window.SECONDS]
+    return replace(state, is_cleared=True) if votes.total and votes.fraction < 0.5 else state
+
+
+def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool) -> Evidence | None:
+    """Return what speaks against the node at this moment."""
+    full = [peer.tallies for peer in peers if peer.percent == FULL]
+    certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
+    if evidence := find_evidence(own.tallies, full, certainty, only_failures=True):
+        return evidence
+    if state.is_failing and state.evidence and (evidence := find_relapse(own.tallies, full, state.evidence.criterion)):
+        return evidence
+    if full and not any(node.blames_clients for node in (own, *peers)) and (evidence := _find_streak(own, peers)):
+        return evidence
+    return None if has_sessions else find_evidence(own.tallies, full, certainty)
+
+
+def _find_streak(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | None:
+    for symptom, votes in own.streaks.items():
+        if 4 * _failures(peers, symptom) <= _failures([own], symptom):
+            return streak_evidence(symptom, votes)
+    return None
+
+
+def _find_unmoved(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | None:
+    """Return a streak of `own`, unless the peers serve enough other clients to show that the site works."""
+    for symptom, votes in own.streaks.items():
+        clients = [peer.tallies[symptom][Window.SECONDS] for peer in peers]
+        if sum(total - bad for bad, total in clients) < PROOF.clients:
+            return streak_evidence(symptom, votes)
+    return None
+
+
 def _confirm(
-    state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool
+    state: ShareState, now_s: float, evidence: Evidence | None, peers: Sequence[NodeReport], *, has_sessions: bool
 ) -> tuple[ShareState, Evidence | None]:
     """Return evidence once it has lasted, and the peers have reported since it began: their fault may be the same."""
-    certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
-    evidence = find_evidence(own.tallies, [one.tallies for one in peers], certainty, only_failures=has_sessions)
     if evidence is None:
         return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
     if (since_s := state.suspect_since_s) is None:
-        return replace(state, suspect_since_s=own.at_s), None
-    lasts_s = _FAILS_SESSIONS_S if has_sessions and state.percent == FULL else evidence.criterion.lasts_s
-    is_sure = own.at_s - since_s >= lasts_s and 2 * sum(one.at_s > since_s for one in peers) > len(peers)
+        return replace(state, suspect_since_s=now_s), None
+    ends_sessions = has_sessions and state.evidence is None and evidence.criterion.symptom not in HANGS
+    lasts_s = _FAILS_SESSIONS_S if ends_sessions else evidence.criterion.lasts_s
+    is_sure = now_s - since_s >= lasts_s and 2 * sum(peer.at_s > since_s for peer in peers) > len(peers)
     return state, evidence if is_sure else None
 
 
@@ -144,7 +229,11 @@ def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[N
     if state.evidence is None:
         before = tuple(max(one.tallies[symptom][Window.SECONDS].fraction for one in peers) for symptom in _STRAIN)
         state = replace(state, before=before)
-    state = replace(state, evidence=evidence, doubted_s=now_s)
+    if evidence.criterion.is_failure:
+        state = replace(state, evidence=evidence, failed_s=now_s, is_cleared=False)
+    elif not state.is_failing:
+        state = replace(state, evidence=evidence)
+    state = replace(state, doubted_s=now_s)
     if percent >= state.percent or not is_settled:
         return state if state.percent <= state.floor else replace(state, is_rising=False)
     if not percent:
@@ -158,10 +247,12 @@ def _rise(state: ShareState, now_s: float, step_s: float) -> ShareState:
     percent = _above(state.percent)
     if state.percent < percent == state.relapsed_at:
         step_s = _doubled(step_s, 2 * state.relapses, _LONGEST_STEP_S)
-    is_on_trial = state.is_failing and now_s - state.moved_s < _TRIAL_S
+    is_on_trial = state.is_failing and now_s - state.failed_s < _TRIAL_S
     if is_on_trial or now_s - max(state.moved_s, state.doubted_s) < step_s:
         return state
-    return replace(_move(state, now_s, percent), evidence=None if percent == FULL else state.evidence)
+    if percent == FULL and not state.is_failing:
+        state = replace(state, evidence=None)
+    return state if percent == state.percent else _move(state, now_s, percent)
 
 
 def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Sequence[NodeReport]) -> int:
@@ -211,8 +302,11 @@ class GroupBalancer:
 
     def __init__(self, node: int) -> None:
         self.state = ShareState()
+        self.unmoved: Evidence | None = None
+        """A streak that a move cannot end, because the requests fail on the other nodes, too."""
         self._node = node
         self._recent = RecentClients()
+        self._streaks = {symptom: FailureStreak() for symptom in COUNTED}
         self._has_symptoms = False
 
     @property
@@ -220,16 +314,21 @@ class GroupBalancer:
         """Whether to decide now, and ask the peers for reports. Otherwise a report every `CALM_S` is enough."""
         return self._has_symptoms or self.state.evidence is not None or self.state.suspect_since_s is not None
 
-    def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes]) -> None:
-        """Take in a sample."""
+    def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes], requests: Mapping[Symptom, Votes]) -> None:
+        """Take in a sample: its clients, and its requests for the symptoms of `COUNTED`."""
         self._recent.add(now_s, symptoms)
+        for symptom, streak in self._streaks.items():
+            streak.add(now_s, requests.get(symptom, Votes()))
         judged = (one for symptom, one in symptoms.items() if one.bad and symptom in _JUDGED)
         self._has_symptoms = any(one.bad.bit_count() > _ALERT_FRACTION * one.good.bit_count() for one in judged)
 
     def report(self, now_s: float, own: int, ceiling: int, *, has_sessions: bool) -> NodeReport:
         """Return the report for the peers. `own` is the bitmap of this node's buckets."""
         tallies = self._recent.tallies(own)
-        return NodeReport(self._node, now_s, ceiling, self.state.percent, has_sessions, tallies, self.state.symptom)
+        state = self.state
+        failures = tuple(streak.failures for streak in self._streaks.values())
+        told = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
+        return NodeReport(self._node, now_s, ceiling, *told, self._streaks_of_few(tallies) if own else {})
 
     def tallies(self, own: int) -> Tallies:
         """Return how the recent clients in the buckets `own` have fared."""
@@ -238,5 +337,18 @@ class GroupBalancer:
     def decide(self, own: NodeReport, peers: Sequence[NodeReport]) -> None:
         """Move on to `next_share`."""
         self.state = next_share(self.state, own, peers)
+        self.unmoved = _find_unmoved(own, peers) if self.state.suspect_since_s is None else None
         if self.state.percent < own.percent or not own.percent:  # Those clients came under another load.
             self._recent = RecentClients()
+            for streak in self._streaks.values():
+                streak.end()
+
+    def _streaks_of_few(self, tallies: Tallies) -> dict[Symptom, Votes]:
+        """Return the streaks, unless the clients tell more: many have failed, or many more are served."""
+        found = {}
+        for symptom, streak in self._streaks.items():
+            clients = tallies[symptom][Window.SECONDS]
+            most_are_served = clients.total - clients.bad >= max(PROOF.clients, 2 * clients.bad)
+            if streak.votes is not None and clients.bad < PROOF.clients and not most_are_served:
+                found[symptom] = streak.votes
+        return found

@@ -7,10 +7,10 @@ Nothing is bad by itself: long polls, a slow database and a broken page look the
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import log
 
-from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
+from farmd.balancing.tallies import ERRORS, HANGS, Symptom, Tallies, Votes, Window
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +27,15 @@ class Criterion:
     lasts_s: float = 0.0
     is_failure: bool = False
     """Clients get no page, and not only a late one."""
+    counts_requests: bool = False
+    """The votes are those of a streak, and not of clients."""
 
 
 _ALL = tuple(Window)
 CRITERIA = (
     Criterion(Symptom.ERROR, Symptom.ERROR, _ALL, 0.1, 2, is_failure=True),
     Criterion(Symptom.LOGGED_ERROR, Symptom.LOGGED_ERROR, _ALL, 0.1, 2, is_failure=True),
+    Criterion(Symptom.UNREAD, Symptom.UNREAD, _ALL[1:], 0.5, 2, is_failure=True),
     Criterion(Symptom.LATE_2048_MS, Symptom.LATE_512_MS, _ALL[1:], 0.1, 2, is_failure=True),
     Criterion(Symptom.LATE_1024_MS, Symptom.LATE_256_MS, _ALL[1:], 0.2, 2, is_failure=True),
     Criterion(Symptom.UNANSWERED, Symptom.LATE_32_MS, _ALL[:1], 0.95, 2),
@@ -76,6 +79,8 @@ class Evidence:
     @property
     def text(self) -> str:
         """For people."""
+        if self.criterion.counts_requests:
+            return f"{self.votes.bad} of its last {self.votes.total} requests {self.criterion.symptom.text}"
         others = f"against {100 * self.peers_fraction:.0f} % on the other nodes"
         return f"{self.votes.bad} of its last {self.votes.total} clients {self.criterion.symptom.text}, {others}"
 
@@ -90,11 +95,39 @@ def find_evidence(
             votes = windows[window]
             if votes.bad < certainty.clients or votes.fraction < criterion.least_fraction or _is_over(windows, window):
                 continue
-            better = sum(_is_worse(votes, peer[criterion.of_peers], window, certainty) for peer in peers)
+            better = sum(_is_worse(votes, peer, criterion.of_peers, window, certainty) for peer in peers)
             if 2 * better > len(peers):
                 from statistics import median  # Slow to import, and `farmctl status` seldom gets here.
 
                 return Evidence(criterion, votes, median(peer[criterion.symptom][window].fraction for peer in peers))
+    return None
+
+
+def find_relapse(own: Tallies, peers: Sequence[Tallies], before: Criterion) -> Evidence | None:
+    """Return how a node fails again in the way that it has failed `before`. One client is enough.
+
+    The peers need no clients for that, but it does not count if half of them fail in this way, too.
+    """
+    windows = own[before.symptom]
+    votes = windows[Window.SECONDS]
+    if votes.fraction < 0.5 or _is_over(windows, Window.SECONDS):
+        return None
+    fractions = sorted(peer[before.symptom][Window.SECONDS].fraction for peer in peers)
+    if not fractions or (usual := fractions[len(fractions) // 2]) >= votes.fraction / 2:
+        return None
+    return Evidence(replace(before, counts_requests=False), votes, usual)
+
+
+def streak_evidence(symptom: Symptom, requests: Votes) -> Evidence:
+    """Return the evidence that most requests of a node fail."""
+    return Evidence(Criterion(symptom, symptom, (), 0.0, 2, is_failure=True, counts_requests=True), requests, 0.0)
+
+
+def failure_in(own: Tallies) -> Symptom | None:
+    """Return the way in which a node has failed most of its latest clients, however few. No peers are compared."""
+    for symptom in (*ERRORS, *HANGS):
+        if own[symptom][Window.SECONDS].fraction >= 0.5:
+            return symptom
     return None
 
 
@@ -104,11 +137,12 @@ def _is_over(windows: Sequence[Votes], window: Window) -> bool:
     return any(one.total * fraction >= FEW_CLIENTS / 2 and one.fraction < fraction / 2 for one in windows[1:window])
 
 
-def _is_worse(own: Votes, peer: Sequence[Votes], window: Window, certainty: Certainty) -> bool:
+def _is_worse(own: Votes, peer: Tallies, symptom: Symptom, window: Window, certainty: Certainty) -> bool:
     """Compare with the peer's worst window: a common fault does not begin or end on all nodes in the same moment."""
-    recent = [one for one in peer[: max(window, Window.SECONDS) + 1] if one.total >= FEW_CLIENTS]
-    if not recent:
-        return False
+    windows = peer[symptom][: max(window, Window.SECONDS) + 1]
+    recent = [votes for votes in windows if votes.total >= FEW_CLIENTS]
+    if not recent:  # Empty queues are sure without any clients to count.
+        return symptom is Symptom.UNREAD and not windows[-1].bad
     fraction = max(one.fraction for one in recent)
     if own.fraction < min(4 * fraction, fraction + 0.5):
         return False

@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from farmd.balancing.streaks import COUNTED
 from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
 from farmd.model.view import ConfigId
 
-_FORMAT = 1
+_FORMAT = 2
+_MOST_FAILURES = 0xFFFF
 _HEAD = struct.Struct(">BQ")
-_GROUP = struct.Struct(f">BBB?b{2 * len(Symptom) * len(Window)}H")
+_GROUP = struct.Struct(f">BBB??b{len(COUNTED)}H{2 * len(Symptom) * len(Window)}H")
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,15 +33,23 @@ class NodeReport:
     tallies: Tallies
     symptom: Symptom | None = None
     """Why it takes less."""
+    failures: tuple[int, ...] = (0,) * len(COUNTED)
+    """Its recent failed requests, for each symptom of `COUNTED`."""
+    blames_clients: bool = False
+    """It has given failing requests away, and they have failed on the other nodes, too."""
+    streaks: Mapping[Symptom, Votes] = field(default_factory=dict)
+    """The ways in which most of its requests fail. Peers are not told."""
 
 
 def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> bytes:
     """Return this node's reports, given by group, as bytes."""
     packed = _HEAD.pack(_FORMAT, config_id)
-    for group, one in reports.items():
-        numbers = (number for windows in one.tallies for votes in windows for number in votes)
-        symptom = -1 if one.symptom is None else one.symptom
-        packed += _GROUP.pack(group, one.ceiling, one.percent, one.has_sessions, symptom, *numbers)
+    for group, report in reports.items():
+        numbers = [min(count, _MOST_FAILURES) for count in report.failures]
+        numbers += (number for windows in report.tallies for votes in windows for number in votes)
+        symptom = -1 if report.symptom is None else report.symptom
+        flags = (report.has_sessions, report.blames_clients)
+        packed += _GROUP.pack(group, report.ceiling, report.percent, *flags, symptom, *numbers)
     return packed
 
 
@@ -48,9 +58,10 @@ def unpack_reports(config_id: ConfigId, node: int, at_s: float, packed: bytes) -
     if not packed.startswith(_HEAD.pack(_FORMAT, config_id)) or (len(packed) - _HEAD.size) % _GROUP.size:
         return {}
     reports = {}
-    for group, ceiling, percent, has_sessions, number, *numbers in _GROUP.iter_unpack(packed[_HEAD.size :]):
-        votes = tuple(map(Votes, numbers[::2], numbers[1::2]))
+    for group, ceiling, percent, has_sessions, blames, number, *numbers in _GROUP.iter_unpack(packed[_HEAD.size :]):
+        failures = tuple(numbers[: len(COUNTED)])
+        votes = tuple(map(Votes, numbers[len(COUNTED) :: 2], numbers[len(COUNTED) + 1 :: 2]))
         tallies = tuple(votes[at : at + len(Window)] for at in range(0, len(votes), len(Window)))
         symptom = Symptom(number) if 0 <= number < len(Symptom) else None
-        reports[group] = NodeReport(node, at_s, ceiling, percent, has_sessions, tallies, symptom)
+        reports[group] = NodeReport(node, at_s, ceiling, percent, has_sessions, tallies, symptom, failures, blames)
     return reports

@@ -6,6 +6,7 @@ Each bucket has one vote, its latest outcome. So one client counts once, however
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
@@ -29,6 +30,8 @@ class Symptom(IntEnum):
     ERROR = 8
     LOGGED_ERROR = 9
     """An access log says so. It names no buckets, so there an address has the vote."""
+    UNREAD = 10
+    """For a second the application has not accepted its connection, or not read its data."""
 
     @property
     def deadline_ms(self) -> int:
@@ -38,10 +41,19 @@ class Symptom(IntEnum):
     @property
     def text(self) -> str:
         """What follows "its clients"."""
+        if self is Symptom.UNREAD:
+            return "were not accepted, or their data not read"
         if self >= Symptom.UNANSWERED:
             return "got no answer" if self is Symptom.UNANSWERED else "got errors"
         wait_ms = self.deadline_ms
         return f"waited over {wait_ms // 1000} s" if wait_ms > 1000 else f"waited over {wait_ms} ms"
+
+
+ERRORS = (Symptom.ERROR, Symptom.LOGGED_ERROR)
+HANGS = (Symptom.LATE_1024_MS, Symptom.LATE_2048_MS, Symptom.UNREAD)
+"""With these or with `ERRORS`, a client gets no page, and not only a late one."""
+_PAGE_S = 2.0
+"""What a client gets so soon after an error, such as the icon, belongs to the page that has failed."""
 
 
 class Window(IntEnum):
@@ -76,8 +88,11 @@ NO_TALLIES: Tallies = ((Votes(),) * len(Window),) * len(Symptom)
 
 def pooled(nodes: Iterable[Sequence[Votes]]) -> list[Votes]:
     """Add up the votes of several nodes. Each has them by `Symptom`."""
-    each = list(nodes)
-    return [Votes(sum(one[at].bad for one in each), sum(one[at].total for one in each)) for at in Symptom]
+    sums = [Votes()] * len(Symptom)
+    for node in nodes:
+        for symptom, votes in zip(Symptom, node, strict=False):  # release 8c51dd8b lacks the last one
+            sums[symptom] = Votes(sums[symptom].bad + votes.bad, sums[symptom].total + votes.total)
+    return sums
 
 
 def timeless(votes: Sequence[Votes]) -> Tallies:
@@ -85,14 +100,17 @@ def timeless(votes: Sequence[Votes]) -> Tallies:
     return tuple((one,) * len(Window) for one in votes)
 
 
-def symptoms_of(sample: GroupSample | None, logged: Outcomes) -> dict[Symptom, Outcomes]:
-    """Return what the filter and the access logs have seen, without symptoms that no client was tested for."""
-    found = {Symptom.LOGGED_ERROR: logged}
+def symptoms_of(
+    sample: GroupSample | None, logged: Outcomes, unread: Outcomes | None = None
+) -> dict[Symptom, Outcomes]:
+    """Return what the filter, the access logs and the sockets show, without symptoms that no client was tested for."""
+    found = {Symptom.LOGGED_ERROR: logged, Symptom.UNREAD: unread or Outcomes()}
     if sample is not None:
         found |= {one: sample.by_deadline[one.deadline_ms] for one in Symptom if one <= Symptom.LATE_2048_MS}
         answered = sample.by_result.good | sample.by_result.bad
         found[Symptom.UNANSWERED] = Outcomes(answered, found[Symptom.LATE_64_MS].bad & ~answered)
         found[Symptom.ERROR] = sample.by_result
+        found[Symptom.UNREAD] = Outcomes(found[Symptom.UNREAD].good | answered, found[Symptom.UNREAD].bad)
     return {symptom: one for symptom, one in found.items() if one.good or one.bad}
 
 
@@ -101,6 +119,8 @@ class RecentClients:
 
     def __init__(self) -> None:
         self._bad = [0] * len(Symptom)
+        self._errors: dict[Symptom, deque[tuple[float, int]]] = {symptom: deque() for symptom in ERRORS}
+        """The samples of the last `_PAGE_S` that had errors: when, and in which buckets."""
         self._slots: dict[Window, list[tuple[float, list[int]]]] = {window: [] for window in Window}
         """When each slot began, and the buckets that were seen in it, by symptom."""
 
@@ -113,19 +133,36 @@ class RecentClients:
             if symptoms and (not slots or now_s - slots[-1][0] > slot_s):
                 slots.append((now_s, [0] * len(Symptom)))
         for symptom, outcomes in symptoms.items():
-            self._bad[symptom] = self._bad[symptom] & ~outcomes.good | outcomes.bad
+            bad = self._with_their_pages(now_s, symptom, outcomes.bad)
+            self._bad[symptom] = self._bad[symptom] & ~outcomes.good | bad
             for slots in self._slots.values():
                 slots[-1][1][symptom] |= outcomes.good | outcomes.bad
 
     def tallies(self, own: int) -> Tallies:
-        """Count in the buckets `own`. The long polls that stay behind in others would make a small share look slow."""
+        """Count failures in all buckets, and slowness only in the buckets `own`.
+
+        The queue that stays behind in the others would make a small share look slow. Without any buckets nothing
+        counts: the node is out already, for a reason that has its own end.
+        """
         if not self._slots[Window.MINUTE]:
             return NO_TALLIES
         return tuple(tuple(self._count(symptom, window, own) for window in self._slots) for symptom in Symptom)
+
+    def _with_their_pages(self, now_s: float, symptom: Symptom, bad: int) -> int:
+        """Return the buckets `bad`, and those that have just had the same kind of error."""
+        if (errors := self._errors.get(symptom)) is None:
+            return bad
+        while errors and now_s - errors[0][0] > _PAGE_S:
+            errors.popleft()
+        if bad:
+            errors.append((now_s, bad))
+        for _, buckets in errors:
+            bad |= buckets
+        return bad
 
     def _count(self, symptom: Symptom, window: Window, own: int) -> Votes:
         seen = 0
         for _, slot in self._slots[window]:
             seen |= slot[symptom]
-        seen &= ALL_BUCKETS if symptom is Symptom.LOGGED_ERROR else own
+        seen &= ALL_BUCKETS if own and (symptom in ERRORS or symptom in HANGS) else own
         return Votes((seen & self._bad[symptom]).bit_count(), seen.bit_count())

@@ -37,11 +37,13 @@ from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
+from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.connections import SocketCensus
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
+from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.network.owner_routes import OwnerRoutes
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
@@ -112,8 +114,12 @@ class LocalFarm:
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         balancing = None
         ledger = None
+        kept = None
+        clients = ClientSockets(config, self._hash_key)
         if filter_ is not None:
-            daemon.add(balancing := LoadBalancing(config, engine, self._eligibility, self._weights, emit))
+            daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
+            daemon.add(kept := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))
+            self._census.count_streams = kept.count_streams
             daemon.add(traffic := TrafficMonitor(config, balancing))
             ledger = traffic.ledger
         daemon.add(CloneMonitor(configs, emit))
@@ -127,8 +133,20 @@ class LocalFarm:
         )
         daemon.add(self._modules)
         if config.me.role is Role.NODE:
-            modules = self._modules
-            daemon.add(RollingNode(config, engine, self._eligibility, self._weights, modules, balancing, nodes, emit))
+            daemon.add(
+                RollingNode(
+                    config,
+                    engine,
+                    self._eligibility,
+                    self._weights,
+                    self._modules,
+                    balancing,
+                    clients,
+                    kept,
+                    nodes,
+                    emit,
+                )
+            )
         daemon.add(SharedPaths(config, configs.current.ring, engine, self._eligibility, daemon))
         if registers is not None:
             daemon.add(registers)

@@ -14,7 +14,7 @@ from farmd.filter.kernel import Map, open_pin
 from farmd.filter.waiting import newest
 from farmd.model.buckets import BITMAP_BYTES
 from farmd.model.rules import ClientConnection, mapped
-from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes, RuleTraffic
+from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, ClientWait, GroupSample, Outcomes, RuleTraffic
 
 
 class TrafficMeter:
@@ -53,10 +53,14 @@ class TrafficMeter:
         """Return the groups whose clients have connected or sent data since the previous call. For the sampler."""
         return set(self._groups[0 : lib.farm_meter_active(self._meter, self._groups)])
 
-    def is_asked(self, hash_key: bytes, connection: ClientConnection) -> bool | None:
-        """Return whether the client may be waiting for an answer now. None: the meter does not know the connection."""
-        wait = self._wait(hash_key, connection)
-        return bool(wait.key.state >= lib.FARM_MAY_WAIT) if wait else None
+    def wait_of(self, hash_key: bytes, connection: ClientConnection) -> ClientWait:
+        """Return whether the client waits for an answer at this moment."""
+        if not (wait := self._wait(hash_key, connection)):
+            return ClientWait.UNKNOWN
+        state = wait.key.state
+        if state >= lib.FARM_FIRST_WAITING:
+            return ClientWait.SURE
+        return ClientWait.MAYBE if state >= lib.FARM_MAY_WAIT else ClientWait.NONE
 
     def forget(self, hash_key: bytes, connection: ClientConnection) -> None:
         """Stop following a connection, so that a reset by farmd itself is no failure of the application."""

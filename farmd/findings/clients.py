@@ -14,13 +14,16 @@ from farmd.balancing.outliers import PROOF, RELAPSE, find_evidence
 from farmd.balancing.tallies import Symptom, Votes, pooled, timeless
 from farmd.findings.catalogue.balancing import (
     CLIENTS_GET_ERRORS,
+    FEW_ADDRESSES,
     FEW_CLIENTS_GET_ERRORS,
+    MOST_REQUESTS_FAIL,
     NODE_FAILS_CLIENTS,
     NODE_SLOW,
     NODE_SLOW_WITH_SHARE,
     SHARE_RETURNING,
 )
 from farmd.findings.finding import Finding
+from farmd.model.buckets import BUCKETS
 from farmd.model.traffic import WAITS_MS, WITH_SESSIONS
 from farmd.traffic.rates import rates_of, time_text
 
@@ -34,6 +37,11 @@ _SLOW_S = 0.1
 _FAR_SLOWER = 20
 _LEAST_ERRORS = 5
 """The errors within ten seconds that are worth a warning, however few clients have got them."""
+_FEW_ADDRESSES_PER_NODE = 5
+_BUSY_ADDRESS_ANSWERS = 100
+"""In ten seconds, on average. No person makes so many requests."""
+_UNBALANCED = 0.3
+"""This part of the requests would have to move for all nodes to have their shares."""
 
 
 class ServiceClients:
@@ -46,7 +54,7 @@ class ServiceClients:
             node: one
             for node, status in statuses.items()
             for one in status.get("traffic", ())
-            if one["service"] == name and _has_share(status, name)
+            if one["service"] == name and _buckets(status, name)
         }
         self._votes = {
             node: [Votes(*one.get("clients", {}).get(symptom.name.lower(), ())) for symptom in Symptom]
@@ -68,7 +76,7 @@ class ServiceClients:
 
     def problems(self) -> Iterator[ProblemData]:
         """Yield what is wrong on the nodes that do not report it themselves."""
-        nodes = [node for node in self._votes if self.all_fail or not self._is_shedding(node)]
+        nodes = [node for node in self._votes if self.all_fail or not self._tells_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
         errors = self._errors(failing)
         is_sure = errors.bad >= PROOF.clients
@@ -78,6 +86,26 @@ class ServiceClients:
         for node in nodes:
             if node not in failing and (found := self._slowness(node)):
                 yield _about([node], found)
+        if found := self._imbalance():
+            yield _about([found.values["busiest"]], found)
+
+    def _imbalance(self) -> Finding | None:
+        """Say so if a few busy addresses keep the requests from following the nodes' shares."""
+        answers = {node: sum(traffic["answers_by_time"]) for node, traffic in self._traffic.items()}
+        buckets = {node: _buckets(self._statuses[node], self._name) for node in self._statuses}
+        clients = sum(votes[Symptom.ERROR].total for votes in self._votes.values())
+        are_few = 1 < clients <= _FEW_ADDRESSES_PER_NODE * sum(map(bool, buckets.values()))
+        if not are_few or (total := sum(answers.values())) < _BUSY_ADDRESS_ANSWERS * clients:
+            return None
+        busiest = max(answers, key=lambda node: answers[node])
+        status = self._statuses[busiest]
+        if any(rule["group"] == self._name and rule["affinity"] not in WITH_SESSIONS for rule in status["rules"]):
+            return None
+        if sum(max(0.0, count / total - buckets[node] / BUCKETS) for node, count in answers.items()) < _UNBALANCED:
+            return None
+        percent = round(100 * answers[busiest] / total)
+        is_module = any(module["name"] == self._name for module in status.get("modules", ()))
+        return FEW_ADDRESSES(group=self._name, clients=clients, busiest=busiest, percent=percent, is_module=is_module)
 
     def _slowness(self, node: str) -> Finding | None:
         lateness = [one if at < Symptom.UNANSWERED else Votes() for at, one in enumerate(self._votes[node])]
@@ -119,14 +147,15 @@ class ServiceClients:
         votes = pooled(self._votes[node] for node in nodes)
         return max(votes[Symptom.ERROR], votes[Symptom.LOGGED_ERROR])
 
-    def _is_shedding(self, node: str) -> bool:
+    def _tells_itself(self, node: str) -> bool:
         own = (one for one in self._statuses[node]["problems"] if one.get("module") == self._name)
-        return any(kind.matches(one) for one in own for kind in (NODE_SLOW, NODE_FAILS_CLIENTS, SHARE_RETURNING))
+        kinds = (NODE_SLOW, NODE_FAILS_CLIENTS, SHARE_RETURNING, MOST_REQUESTS_FAIL)
+        return any(kind.matches(one) for one in own for kind in kinds)
 
 
-def _has_share(status: FarmStatus, group: str) -> bool:
+def _buckets(status: FarmStatus, group: str) -> int:
     shares = (share for member in status["members"] if member["self"] for share in member["groups"])
-    return status["lease"]["valid"] and any(share["group"] == group and share["buckets"] for share in shares)
+    return sum(share["buckets"] for share in shares if share["group"] == group) if status["lease"]["valid"] else 0
 
 
 def _about(nodes: list[str], finding: Finding) -> ProblemData:

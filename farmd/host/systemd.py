@@ -384,6 +384,14 @@ async def stop(unit: str, timeout_s: float) -> None:
     await _job("stop", unit, timeout_s)
 
 
+async def begin_reload(units: Sequence[str]) -> bool:
+    """Have units reloaded without waiting for that, and return whether systemd will. A stop under way goes on."""
+    with suppress(FarmError):
+        await _systemctl("reload", "--no-block", "--job-mode=fail", "--", *units)
+        return True
+    return False
+
+
 async def kill(unit: str) -> None:
     """End all processes of a unit now."""
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)

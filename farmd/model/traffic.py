@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from farmd.model.rules import Affinity
@@ -100,3 +101,34 @@ class GroupSample:
     """Bad: a status from 500 to 599, or a reset instead of an answer. Good: any other answer, however late."""
     overdue: int = 0
     """The requests that have passed the last deadline. A connection has at most one in its life."""
+
+
+class ClientWait(StrEnum):
+    """Whether the client of a connection waits for an answer, as far as the meter knows."""
+
+    NONE = "none"
+    MAYBE = "maybe"
+    SURE = "sure"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class SocketActivity:
+    """What the kernel says of the server's end of a TCP connection."""
+
+    sent_ms: int
+    received_ms: int
+    """How long ago data was last sent, and last received."""
+    unread_bytes: int = 0
+    unacknowledged_bytes: int = 0
+    is_accepted: bool = True
+
+    @property
+    def silence_ms(self) -> int:
+        """How long neither end has spoken."""
+        return min(self.sent_ms, self.received_ms)
+
+    @property
+    def is_unread(self) -> bool:
+        """Whether it waits for the application. One that has written since the data came is not stuck."""
+        return not self.is_accepted or (self.unread_bytes > 0 and self.received_ms <= self.sent_ms)

@@ -165,12 +165,12 @@ def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
 
 
 def _cuts(cluster: Clients, node: str, waited_s: float) -> list[str]:
-    """What the events say about connections of `node` that the deadline has cut in the last `waited_s` seconds."""
+    """What the events say about connections of `node` that were cut or left open in the last `waited_s` seconds."""
     with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
         there = cluster if cluster.client().status().node == node else cluster.on(node)
         answer = there.client().events(after=-100)
         since = datetime.fromisoformat(answer.generated_at) - timedelta(seconds=waited_s)
-        cuts = (one for one in answer.data["events"] if one["type"] == CONNECTIONS_CUT)
+        cuts = (one for one in answer.data["events"] if one["type"] in (CONNECTIONS_CUT, EventType.CONNECTIONS_STAY))
         return [one["text"] for one in cuts if datetime.fromisoformat(one["at"]) >= since]
     return []
 

@@ -23,7 +23,7 @@ from farmd.filter.kernel import Program
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.model.rules import ClientConnection, Protocol
-from farmd.model.traffic import DEADLINES_MS, WAITS_MS, Outcomes
+from farmd.model.traffic import DEADLINES_MS, WAITS_MS, ClientWait, Outcomes
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE_MAC, VIP4, VIP6, Rig, bucket_bit
 
 pytestmark = pytest.mark.root
@@ -300,11 +300,11 @@ def test_the_meter_says_whether_a_client_waits(node, vip):
     address, port, *_ = client.getsockname()
     connection = ClientConnection(ip_address(address), port, ip_address(vip), 80)
     say(client, server, REQUEST)
-    assert node.meter.is_asked(KEY, connection) is True
+    assert node.meter.wait_of(KEY, connection) is ClientWait.SURE
     say(server, client, PAGE)
-    assert node.meter.is_asked(KEY, connection) is False
+    assert node.meter.wait_of(KEY, connection) is ClientWait.NONE
     node.meter.forget(KEY, connection)
-    assert node.meter.is_asked(KEY, connection) is None
+    assert node.meter.wait_of(KEY, connection) is ClientWait.UNKNOWN
 
 
 def test_a_syn_that_finds_the_accept_queue_full_is_late(node):

@@ -26,6 +26,7 @@ from farmd.config.module.values import (
     ModuleMode,
     ModuleRoute,
     ModuleRule,
+    MoveConnections,
     OcfAgent,
     PairConfig,
     Safeguards,
@@ -134,6 +135,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         agents=agents,
         balance=file.balance,
         access_logs=file.access_log,
+        move_connections=file.move_connections,
     )
 
 
@@ -356,7 +358,12 @@ def _light_errors(file: ModuleFile) -> Iterator[ValidationError]:
 
 
 def _balance_errors(file: ModuleFile) -> Iterator[ValidationError]:
-    for key, is_set in (("balance", file.balance is Balance.LOAD), ("access_log", bool(file.access_log))):
+    settings = {
+        "balance": file.balance is Balance.LOAD,
+        "access_log": bool(file.access_log),
+        "move_connections": file.move_connections is not MoveConnections.HTTP,
+    }
+    for key, is_set in settings.items():
         if is_set and file.mode is not ModuleMode.FARM:
             step = "Remove it: one node has all clients."
             yield ValidationError((key,), f'"{key}" means nothing in mode "{file.mode}"', step)

@@ -38,6 +38,7 @@ from farmd.config.module.values import (
     HookState,
     ModuleAction,
     ModuleMode,
+    MoveConnections,
 )
 from farmd.config.shared_paths import MAX_SHARED
 from farmd.model.rules import MAX_VIPS, Affinity, Protocol
@@ -285,6 +286,7 @@ class ModuleFile(Table):
     slow_start: Duration = 0.0
     balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
     access_log: Annotated[tuple[Path, ...], PlainValidator(_access_logs)] = ()
+    move_connections: Annotated[MoveConnections, choice(MoveConnections, tuple(MoveConnections))] = MoveConnections.HTTP
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
     loop_interval: Duration = 86400.0
     script_timeout: Duration = 300.0

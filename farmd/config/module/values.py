@@ -64,6 +64,14 @@ class Balance(StrEnum):
     """Its weight, whatever its clients get."""
 
 
+class MoveConnections(StrEnum):
+    """Which kept connections have to leave a node that loses its clients."""
+
+    HTTP = "http"
+    ALL = "all"
+    NONE = "none"
+
+
 class CheckKind(StrEnum):
     """What a check looks at; also the class of its resource `class.id`."""
 
@@ -372,6 +380,7 @@ class ModuleConfig:
     balance: Balance = Balance.FIXED
     access_logs: tuple[Path, ...] = ()
     """Where its application logs the status of each HTTP request."""
+    move_connections: MoveConnections = MoveConnections.HTTP
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

@@ -20,7 +20,8 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.requests import RollBody, ScriptBody, StageBody
 from farmd.daemon.network.balancing import LoadBalancing
-from farmd.daemon.network.remaining import RemainingConnections
+from farmd.daemon.network.client_sockets import ClientSockets
+from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.rolling import canary_percent, concerned, group_standing
@@ -81,6 +82,8 @@ class RollingNode(Controller):
         weights: OwnWeights,
         modules: ModuleManager,
         balancing: LoadBalancing | None,
+        clients: ClientSockets,
+        kept: KeptConnections | None,
         nodes: ClusterNodes,
         emit: EmitEvent,
     ) -> None:
@@ -103,8 +106,9 @@ class RollingNode(Controller):
         self._weights = weights
         self._modules = modules
         self._balancing = balancing
+        self._kept = kept
+        self._clients = clients
         self._nodes = nodes
-        self._remaining = RemainingConnections(config)
         self._script: asyncio.Task[str] | None = None
         self._withdrawn: set[int] = set()
         self._file = StateFile(config.run_dir / "roll.json", RollLease(), _decode, _encode)
@@ -113,14 +117,12 @@ class RollingNode(Controller):
         self._apply()
 
     async def step(self) -> StepResult:
-        """Give up a lease that nobody renews, and end idle connections during a drain."""
+        """Give up a lease that nobody renews."""
         lease = self._lease
         if lease.ident and boot_ns() >= lease.until_ns and not self._script_runs():
             if lease.until_ns:
                 self._emit("roll.lapsed", f"the {lease.what} by {lease.by} has gone silent, and is given up")
             self._hold(RollLease())
-        elif lease.stage is RollStage.DRAINING and self._config.filters:
-            await asyncio.to_thread(self._remaining.end_idle, self._vacated(await self._snapshot()))
         return StepResult(again_s=_STEP_S if self._lease.ident else None)
 
     async def show(self) -> ControllerStatus:
@@ -137,7 +139,6 @@ class RollingNode(Controller):
             self._note_turn(has_begun=lease.stage is RollStage.OUT)
         if lease.ident != before.ident:
             self._script = None
-            self._remaining = RemainingConnections(self._config)
             if self._balancing is not None:
                 self._balancing.measure(())
         self._lease = lease
@@ -156,6 +157,8 @@ class RollingNode(Controller):
         for group in before - self._withdrawn:
             self._eligibility.report(group, _ROLL, MET)
             self._eligibility.skip_hold_down(group)
+        if self._kept is not None:
+            self._kept.roll(self._withdrawn if lease.stage is RollStage.DRAINING else set())
         for group in shared_groups(self._config):
             self._weights.limit(group, _ROLL, self._limit(group))
         for name, supervisor in self._modules.supervisors.items():
@@ -240,7 +243,7 @@ class RollingNode(Controller):
         groups = self._groups().values()
         connections: int | None = 0
         if lease.stage is RollStage.DRAINING and (vacated := self._vacated(now)):
-            connections = await asyncio.to_thread(self._remaining.count, vacated) if self._config.filters else None
+            connections = await asyncio.to_thread(self._clients.count, vacated) if self._config.filters else None
         return RollData(
             groups=[group_standing(now, group) for group in groups],
             modules=list(lease.checked),
@@ -275,7 +278,7 @@ class RollingNode(Controller):
         self._hold(lease)
         await self._eligibility.flush(now.report, *self._groups().values())
         if body.cuts:
-            await asyncio.to_thread(self._remaining.end_all, self._vacated(now))
+            await asyncio.to_thread(self._clients.end_all, self._vacated(now))
         return Operation(accepted=True, text=f"{self._config.me.name} is in the stage {body.stage}")
 
     async def _end(self, request: Request, body: NoBody) -> Operation:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
@@ -12,37 +11,51 @@ from typing import Any
 
 from farmd.balancing.canary import TrialClients
 from farmd.balancing.core import CALM_S, FULL, STEPS, GroupBalancer, ShareState
+from farmd.balancing.leaving import LeaveReason, leave_reason
+from farmd.balancing.outliers import failure_in
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
-from farmd.balancing.tallies import NO_TALLIES, RecentClients, Tallies, Window, symptoms_of
+from farmd.balancing.tallies import NO_TALLIES, RecentClients, Tallies, Window
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.calls import ExchangeTraffic
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.client_sockets import ClientSockets
+from farmd.daemon.network.sampling import NO_NEWS, ClientSampler
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue.balancing import NODE_FAILS_CLIENTS, NODE_SLOW, SHARE_RETURNING
+from farmd.findings.catalogue.balancing import (
+    MOST_REQUESTS_FAIL,
+    NODE_FAILS_CLIENTS,
+    NODE_LONG_UNTRIED,
+    NODE_SLOW,
+    NODE_UNTRIED,
+    SHARE_RETURNING,
+)
 from farmd.findings.finding import Finding
-from farmd.host.access_log import AccessLog
 from farmd.model.answers import BalancingData
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.nodes import NodeId
-from farmd.model.traffic import WITH_SESSIONS, Outcomes
 from farmd.model.view import View
 
 TRAFFIC = "traffic"
 """The name of the condition, and of the limit of the weight."""
 _BUSY_S = 0.1
 _BUSY_CLIENTS = 4
-"""With fewer clients in a second, quick steps would not find an outlier sooner."""
+_BUSY_REQUESTS = 10
+"""With fewer of both in a second, quick steps would not find an outlier sooner."""
+_STAYS_BUSY_S = 2.0
+_UNTRIED_S = 600.0
+"""With few addresses a node may get no clients for days. That must not keep the cluster unhealthy."""
 _NODES_AT_FULL_PACE = 8
 """Each node hears every other, so larger clusters report less often."""
+_ONLY_LISTEN = ExchangeTraffic(b"", wants_reply=False)
 _FRESH_S = 3.0
 _SESSION_S = 1800.0
 """A rule that has had no client for this long has no sessions to keep."""
@@ -58,6 +71,7 @@ class LoadBalancing(Controller):
     def __init__(
         self,
         config: FarmConfig,
+        clients: ClientSockets,
         engine: EngineSupervisor,
         eligibility: Eligibility,
         weights: OwnWeights,
@@ -69,20 +83,17 @@ class LoadBalancing(Controller):
         self._eligibility = eligibility
         self._weights = weights
         self._groups = {group: GroupBalancer(config.me.id) for group in config.balanced}
-        self._measured = {rule.group for rule in config.rules} | self._groups.keys()
+        self._sampler = ClientSampler(config, clients)
         self._unbalanced: defaultdict[int, RecentClients] = defaultdict(RecentClients)
-        own = {one.packed for one in (*config.vips, *config.me.addresses)}
-        self._logs = [(group, AccessLog(path, own)) for group, paths in config.access_logs.items() for path in paths]
-        self._reading: asyncio.Future[dict[int, Outcomes]] | None = None
         self._view: View | None = None
         self._has_moved = True
         self._own: dict[int, int] = {}
-        self._session_bytes = dict.fromkeys(self._groups, 0)
-        self._session_s = dict.fromkeys(self._groups, -inf)
-        self._sessions_read_s = -inf
         self._exchanged_s = -inf
         self._is_asked = False
         self._is_busy = False
+        self._busy_s = -inf
+        self._requests = 0
+        """Those since the last exchange."""
         self._is_stale = False
         self._restarted: set[int] = set()
         self.trial: dict[int, TrialClients] = {}
@@ -91,9 +102,12 @@ class LoadBalancing(Controller):
             eligibility.tolerate(group, TRAFFIC, True)
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Note new views and recovered applications. The next step comes at its time, so that samples are equal."""
+        """Note new views and recovered applications. A busy node steps at its time, so that samples are equal."""
         self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
-        self._is_asked |= kind == TRAFFIC_WANTED
+        if kind == TRAFFIC_WANTED:
+            self._is_asked = True
+            if not self._is_busy:
+                self.wake()
         if kind == ModuleEventType.SHARE and data.get("serves"):
             self._restarted |= {group.index for group in self._config.groups if group.name == data["module"]}
         elif kind == EventType.SERVICE_BACK:
@@ -113,19 +127,26 @@ class LoadBalancing(Controller):
         self._unbalanced[group].add(boot_ns() / 1e9, {})
         return self._unbalanced[group].tallies(ALL_BUCKETS)
 
-    def logged_errors(self) -> Counter[str]:
-        """Return the errors that the access logs have shown so far, by the name of their group."""
-        found = Counter[str]()
-        for group, log in self._logs:
-            found[self._config.groups[group].name] += round(log.errors)
-        return found
-
     def logged_requests(self) -> Counter[str]:
         """Return the clients' requests that the access logs have shown so far, by the name of their group."""
-        found = Counter[str]()
-        for group, log in self._logs:
-            found[self._config.groups[group].name] += round(log.requests)
-        return found
+        return self._sampler.logged()[0]
+
+    def logged_errors(self) -> Counter[str]:
+        """Return the errors among `logged_requests`."""
+        return self._sampler.logged()[1]
+
+    def is_lowered(self, group: int) -> bool:
+        """Return whether this node takes less than its weight because of what its clients get."""
+        return group in self._groups and self._groups[group].state.percent < FULL
+
+    def leave_reason(self, group: int) -> LeaveReason:
+        """Return how this node treats the clients that it still has in a group."""
+        if (balancer := self._groups.get(group)) is None:
+            return LeaveReason.PLANNED
+        symptom = balancer.state.symptom if balancer.state.is_failing else None
+        if symptom is None and not self._own.get(group):  # It is out already, as for a check that fails.
+            symptom = failure_in(balancer.tallies(ALL_BUCKETS))
+        return leave_reason(symptom, boot_ns() / 1e9 - self._sampler.late_answer_s[group])
 
     def forget(self, groups: Collection[int]) -> None:
         """Give these groups their whole share: what is known of them was another release's."""
@@ -140,34 +161,32 @@ class LoadBalancing(Controller):
     async def step(self) -> StepResult:
         """Sample, and compare with the peers if that is due."""
         now_s = boot_ns() / 1e9
-        if self._is_stale:  # What has gathered while nobody took samples is not one moment's.
+        if self._is_stale:
             self._is_stale = False
-            self._meter.sample(())
-        samples = self._meter.sample(self._measured)
-        has_traffic = not samples.keys().isdisjoint(self._groups)
-        logged = self._take_logged(has_traffic=has_traffic)
+            self._sampler.skip(self._meter)
+        news = self._sampler.take(self._meter, now_s)
         for group, clients in self.trial.items():
-            clients.add(symptoms_of(samples.get(group), logged.get(group, Outcomes())))
+            clients.add(news.get(group, NO_NEWS).symptoms)
         for group in self._restarted - self._groups.keys():
             self._restarted.remove(group)
             self._unbalanced.pop(group, None)
-        for group in samples.keys() - self._groups.keys():
-            self._unbalanced[group].add(now_s, symptoms_of(samples[group], Outcomes()))
+        for group in news.keys() - self._groups.keys():
+            self._unbalanced[group].add(now_s, news[group].symptoms)
         if not self._groups:
             return StepResult(again_s=None if self.trial else to_next(1.0))
         if self._has_moved or self._view is None:
             await self._read_view()
         if (view := self._view) is None:
             return StepResult(list(self._findings()))
-        if has_traffic and now_s - self._sessions_read_s >= 1:
-            self._note_sessions(now_s)
         for group in self._restarted & self._groups.keys():
             before = self._groups[group].state
             self._groups[group] = GroupBalancer(self._config.me.id)
             self._act(group, before, "its application is back")
         self._restarted.clear()
         for group, balancer in self._groups.items():
-            balancer.observe(now_s, symptoms_of(samples.get(group), logged.get(group, Outcomes())))
+            new = news.get(group, NO_NEWS)
+            balancer.observe(now_s, new.symptoms, new.requests)
+            self._requests += max((votes.total for votes in new.requests.values()), default=0)
         is_alert = any(one.is_alert for one in self._groups.values())
         is_calm = self._is_busy and not is_alert and not self._is_asked
         pause_s = CALM_S if is_calm else _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1)
@@ -183,7 +202,7 @@ class LoadBalancing(Controller):
         state = self._groups[group].state
         found = {self._config.me.id: (state.percent, state.symptom)}
         with suppress(FarmError):
-            heard = await self._exchange(view, ExchangeTraffic(b"", wants_reply=False))
+            heard = await self._exchange(view, _ONLY_LISTEN)
             peers = _peers(view, group, heard, self._config)
             found |= {NodeId(one.node): (one.percent, one.symptom) for one in peers}
         sentences = []
@@ -195,17 +214,22 @@ class LoadBalancing(Controller):
 
     async def _compare(self, now_s: float, view: View, *, is_alert: bool) -> None:
         """Report and decide, in the groups that have clients or something to give back."""
+        has_many_requests = self._requests >= _BUSY_REQUESTS * (now_s - self._exchanged_s)
+        is_asked = self._is_asked
         self._exchanged_s = now_s
+        self._requests = 0
         self._is_asked = False
         reports = {}
         for group, balancer in self._groups.items():
             ceiling = self._weights.ceiling(group, view.weights[group][self._config.me.id])
-            has_sessions = now_s - self._session_s[group] < _SESSION_S
+            has_sessions = now_s - self._sampler.sessions_s[group] < _SESSION_S
             own = balancer.report(now_s, self._own[group], ceiling, has_sessions=has_sessions)
-            if own.tallies != NO_TALLIES or balancer.is_alert:
+            if own.tallies != NO_TALLIES or balancer.is_alert or own.blames_clients or is_asked:
                 reports[group] = own
         clients = (windows[Window.SECOND].total for own in reports.values() for windows in own.tallies)
-        self._is_busy = max(clients, default=0) >= _BUSY_CLIENTS
+        if has_many_requests or max(clients, default=0) >= _BUSY_CLIENTS:
+            self._busy_s = now_s
+        self._is_busy = now_s - self._busy_s < _STAYS_BUSY_S
         if reports:
             heard = await self._exchange(view, ExchangeTraffic(pack_reports(view.config_id, reports), is_alert))
             for group, own in reports.items():
@@ -218,34 +242,7 @@ class LoadBalancing(Controller):
         if report.view is not None and self._engine.goes_by_our_config(report):
             self._view = report.view
             self._own = {group: report.view.share(group, self._config.me.id) for group in self._groups}
-
-    def _take_logged(self, *, has_traffic: bool) -> dict[int, Outcomes]:
-        """Return what the last reading has found, and begin the next. The disk of a slow node may hang."""
-        if (last := self._reading) is not None and not last.done():
-            return {}
-        self._reading = None
-        if self._logs and has_traffic:
-            self._reading = asyncio.get_running_loop().run_in_executor(None, self._read_logs)
-        return {} if last is None else last.result()
-
-    def _read_logs(self) -> dict[int, Outcomes]:
-        found: dict[int, Outcomes] = {}
-        for group, log in self._logs:
-            new = log.read()
-            known = found.get(group, Outcomes())
-            found[group] = Outcomes(known.good | new.good, known.bad | new.bad)
-        return found
-
-    def _note_sessions(self, now_s: float) -> None:
-        """Note the groups in which a rule that promises sessions has had clients."""
-        self._sessions_read_s = now_s
-        rules = [rule for rule in self._config.rules if rule.affinity in WITH_SESSIONS and rule.group in self._groups]
-        totals = self._meter.totals(rule.index for rule in rules)
-        for group in self._groups:
-            count = sum(totals[rule.index].bytes_in for rule in rules if rule.group == group)
-            if count != self._session_bytes[group]:
-                self._session_bytes[group] = count
-                self._session_s[group] = now_s
+            await self._exchange(report.view, _ONLY_LISTEN)  # From now on the engine says when a peer asks.
 
     async def _exchange(self, view: View, call: ExchangeTraffic) -> dict[NodeId, dict[int, NodeReport]]:
         heard = await self._engine.call(call)
@@ -272,12 +269,18 @@ class LoadBalancing(Controller):
 
     def _finding(self, group: int) -> Finding:
         state = self._groups[group].state
+        values = {
+            "server": self._config.me.name,
+            "group": self._config.groups[group].name,
+            "cause": state.evidence and state.evidence.text,
+        }
+        if state.is_failing and state.percent == FULL and state.moved_s > state.failed_s and not state.floor:
+            is_long = boot_ns() / 1e9 - state.moved_s > _UNTRIED_S
+            return (NODE_LONG_UNTRIED if is_long else NODE_UNTRIED)(**values)
         is_needed = state.percent == FULL or state.percent == state.floor > 0
         kind = SHARE_RETURNING if state.is_rising and not is_needed else NODE_SLOW
         return (NODE_FAILS_CLIENTS if state.is_failing else kind)(
-            server=self._config.me.name,
-            group=self._config.groups[group].name,
-            cause=state.evidence and state.evidence.text,
+            **values,
             percent=state.percent,
             is_out=not state.percent,
             is_lowered=0 < state.percent < FULL,
@@ -285,8 +288,13 @@ class LoadBalancing(Controller):
         )
 
     def _findings(self) -> Iterator[Finding]:
-        yield from (self._finding(group) for group, one in self._groups.items() if one.state.evidence)
-        yield from filter(None, (log.finding for _, log in self._logs))
+        for group, balancer in self._groups.items():
+            if balancer.state.evidence:
+                yield self._finding(group)
+            elif balancer.unmoved:
+                name = self._config.groups[group].name
+                yield MOST_REQUESTS_FAIL(server=self._config.me.name, group=name, cause=balancer.unmoved.text)
+        yield from self._sampler.findings
 
     def _data(self) -> Iterator[BalancingData]:
         for group, one in self._groups.items():
@@ -310,6 +318,8 @@ def _peers(
 def _cause(before: ShareState, state: ShareState) -> str:
     if state.evidence is not None and state.percent < before.percent:
         return state.evidence.text
+    if state.blames_clients and not before.blames_clients:
+        return "the same requests fail on the other nodes"
     if state.floor > before.floor:
         return "the other nodes cannot take its clients"
     return "it returns step by step" if before.percent else "it is tried again"

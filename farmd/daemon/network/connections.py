@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from operator import and_
@@ -265,6 +265,8 @@ class SocketCensus(Controller):
         self._swept_in: Ballot | None = None
         """The view in which a drain has left nothing to end."""
         self._counting = asyncio.Lock()
+        self.count_streams: Callable[[], int] = lambda: 0
+        """Returns the number of connections for which a drain does not wait. It may block."""
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Without the lease, other nodes may take this node's clients and reset their connections."""
@@ -296,7 +298,7 @@ class SocketCensus(Controller):
         """Act on a new report, and count unless the last count was too dear. Returns the seconds between reports."""
         clock = asyncio.get_running_loop().time
         self._note_release(report)
-        is_drained = report.view is not None and self._config.me.id in report.view.drained
+        is_drained = self._is_drained(report)
         rest_s = self._counted_s + self._cost_s * (_DRAIN_REST if is_drained else _REST) - clock()
         with suppress(*self.tolerates):
             await asyncio.to_thread(self._old.poll, report)
@@ -319,6 +321,9 @@ class SocketCensus(Controller):
         has_grown = any(new.held & ~old.held for new, old in zip(report.bitmaps, before.bitmaps, strict=False))
         if has_grown or report.view.epoch > before.view.epoch + 1:  # A skipped view may have given them back.
             self._released_ns = report.at_ns
+
+    def _is_drained(self, report: EngineReport) -> bool:
+        return report.view is not None and self._config.me.id in report.view.drained
 
     def _has_heard_all(self, report: EngineReport) -> bool:
         return report.at_ns - self._released_ns > _SESSION_NS
@@ -355,7 +360,9 @@ class SocketCensus(Controller):
         # With the ballot, the engine can ignore a count if buckets have moved meanwhile.
         ballot = str(report.view and report.view.ballot)
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
-            await self._engine.call(SetConnections(census.established, census.held, ballot))
+            # After the census, so that a stream that ends meanwhile hides no other connection.
+            streams = await asyncio.to_thread(self.count_streams) if self._is_drained(report) else 0
+            await self._engine.call(SetConnections(max(0, census.established - streams), census.held, ballot))
         empty = census.forgettable
         for _ in range(_RECOUNTS):
             if any(empty):

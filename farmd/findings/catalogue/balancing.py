@@ -31,6 +31,11 @@ NODE_FAILS_CLIENTS = error(
     runbook="some-clients-fail",
     varying=_VARYING,
 )
+NODE_UNTRIED = NODE_FAILS_CLIENTS.variant(
+    text="{server} has given no good answer in {group} since it failed: {cause}",
+    remedy="Read the application's error log. It has its share again, and its next clients will tell",
+)
+NODE_LONG_UNTRIED = NODE_UNTRIED.variant(severity=Severity.WARNING)
 
 # ---- what the verdict finds in the traffic of all nodes ----
 
@@ -45,5 +50,19 @@ CLIENTS_GET_ERRORS = error(
     "{group} answers with server errors on {serving}: {failed} of the last {clients} clients there got a status of 5xx",
     "Read the application's error log. If several nodes fail, look at what they share: a database, or a new release",
     runbook="some-clients-fail",
+)
+MOST_REQUESTS_FAIL = CLIENTS_GET_ERRORS.variant(
+    text="most requests of {group} fail on {server}, and other nodes do no better: {cause}",
+    remedy="Read the application's error log. Look at what the nodes share, and at the clients in `farmctl top`",
+    varying=("cause",),
+)
+FEW_ADDRESSES = warning(
+    "few-addresses",
+    "{group} has only {clients} client addresses, as behind a CDN or a proxy, so {busiest} answers {percent} % of "
+    "its requests",
+    'If the site keeps no sessions on its nodes, give its rules affinity = "client-ip-port"'
+    "{is_module:?: `farmctl module edit {group}`}",
+    runbook="some-clients-fail",
+    varying=("clients", "busiest", "percent"),
 )
 FEW_CLIENTS_GET_ERRORS = CLIENTS_GET_ERRORS.variant(severity=Severity.WARNING)

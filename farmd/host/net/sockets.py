@@ -101,27 +101,36 @@ def connections(vips: Collection[Address], ports: range = ALL_PORTS) -> list[Con
     closes meanwhile may or may not be in. Rarely, one that stays open is skipped because another has closed.
     Raises KernelError.
     """
-    # A server that listens on [::] for both families has IPv4 connections on IPv6 sockets, as mapped addresses.
-    wanted: dict[int, dict[bytes, Address]] = {
-        socket.AF_INET: {vip.packed.ljust(16, b"\0"): vip for vip in vips if vip.version == 4},
-        socket.AF_INET6: {(_MAPPED + vip.packed)[-16:]: vip for vip in vips},
-    }
-    unpack, states = _ANSWER.unpack_from, _STATES
-    clients: dict[bytes, Address] = {}
-    found: list[Connection] = []
-    for data, start, _ in _dump(_BOTH_FAMILIES, _OLD_QUERY.pack(_ALL_STATES) + _only(ports)):
-        vport, cport, local, remote, cookie = unpack(data, start)
-        vip = wanted[data[start]].get(local)
-        if vip is None:
-            continue
-        state = states.get(data[start + 1])
-        if state is None:
-            continue
-        client = clients.get(remote)
-        if client is None:
-            client = clients[remote] = _client(vip, remote)
-        found.append(Connection(vip, vport, client, cport, state, cookie))
+    reader = ConnectionReader(vips)
+    found = []
+    for data, start, _ in dump_both_families(_OLD_QUERY.pack(_ALL_STATES) + _only(ports)):
+        if connection := reader.read(data, start):
+            found.append(connection)
     return found
+
+
+class ConnectionReader:
+    """Reads the connections at some VIPs from the messages of one dump."""
+
+    def __init__(self, vips: Collection[Address]) -> None:
+        # A server that listens on [::] for both families has IPv4 connections on IPv6 sockets, as mapped addresses.
+        self._wanted: dict[int, dict[bytes, Address]] = {
+            socket.AF_INET: {vip.packed.ljust(16, b"\0"): vip for vip in vips if vip.version == 4},
+            socket.AF_INET6: {(_MAPPED + vip.packed)[-16:]: vip for vip in vips},
+        }
+        self._clients: dict[bytes, Address] = {}
+
+    def read(self, data: bytes, start: int) -> Connection | None:
+        """Return the connection of the `struct inet_diag_msg` at `start`; None if it is at another address."""
+        vport, cport, local, remote, cookie = _ANSWER.unpack_from(data, start)
+        vip = self._wanted[data[start]].get(local)
+        state = _STATES.get(data[start + 1])
+        if vip is None or state is None:
+            return None
+        client = self._clients.get(remote)
+        if client is None:
+            client = self._clients[remote] = _client(vip, remote)
+        return Connection(vip, vport, client, cport, state, cookie)
 
 
 def _client(vip: Address, remote: bytes) -> Address:
@@ -156,6 +165,11 @@ def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tupl
     KernelError.
     """
     return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + _only(ports))
+
+
+def dump_both_families(question: bytes) -> Iterator[tuple[bytes, int, int]]:
+    """As `dump`, for the TCP sockets that a `struct inet_diag_req` asks for."""
+    return _dump(_BOTH_FAMILIES, question)
 
 
 @contextmanager

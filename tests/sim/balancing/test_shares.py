@@ -54,8 +54,8 @@ def test_bursts_move_nothing(seed):
 
 
 @pytest.mark.parametrize("heavy", [(0.8, 3.0, 200), (0.8, 0.01, 500), (0.8, 0.01, 200)])
-def test_one_heavy_client_moves_nothing(seed, heavy):
-    site = Site(seed, nodes=2, rate=50, long_polls=0.1)
+def test_one_heavy_client_among_others_moves_nothing(seed, heavy):
+    site = Site(seed, nodes=2, rate=50, long_polls=0.1).run(2)
     site.heavy = heavy
     assert site.run(30).moves == []
 
@@ -81,13 +81,13 @@ def test_a_short_stall_of_the_others_sends_nobody_back_to_a_bad_node(seed, fault
     assert max(percent for _, _, percent in site.moves) <= 16
 
 
-def test_a_node_that_fails_its_only_client_gets_no_more(seed):
+def test_a_node_that_fails_its_only_client_goes_out(seed):
     site = make(Site(seed, rate=24).run(5), ERRORS)
     while site.percents[2] == 100:
         site.run(0.1)
     own = site.run(0.5).nodes[2].own
     site.buckets = [own.bit_length() - 1, *(one for one in range(60) if not own >> one & 1)]
-    assert [percent for _, _, percent in site.run(40).moves] == [2]
+    assert [percent for _, _, percent in site.run(12).moves] == [2, 0]
 
 
 def test_half_of_the_weight_stays_whatever_fails(seed):

@@ -2,8 +2,6 @@
 """A node's side of a rolling operation: its lease, its checks, its connections, and what people are told."""
 
 import asyncio
-import select
-import socket
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -19,7 +17,6 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.routes import NoBody
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_LAPSED
-from farmd.host.net.silent_sockets import silent_sockets
 from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import Outcomes
 from farmd.model.unavailability import Unavailability
@@ -31,8 +28,6 @@ from tests.unit.fake_engine import FakeEngine
 from tests.unit.hurried_loop import in_hurried_loop
 from tests.unit.stories.events import event, hear
 from tests.unit.waiting import until
-
-SO_COOKIE = 57
 
 
 def request(ident):
@@ -49,7 +44,9 @@ async def test_a_lease_excludes_others_outlasts_farmd_and_lapses(tmp_path, monke
         eligibility = Eligibility(config, engine)
         modules = Mock(supervisors={}, serving_shared_files=list)
         weights = Mock(ceiling=lambda _, weight: weight)
-        return rolling.RollingNode(config, engine, eligibility, weights, modules, None, Mock(), Mock()), eligibility
+        return rolling.RollingNode(
+            config, engine, eligibility, weights, modules, None, Mock(), None, Mock(), Mock()
+        ), eligibility
 
     node, eligibility = start_farmd()
     await node._begin(request("one"), RollBody("deployment", path="/www"))
@@ -109,23 +106,6 @@ async def test_a_probe_that_began_before_the_call_does_not_count():
     assert await watch.poll_now()
     watch.stop()
     assert not await watch.poll_now()
-
-
-def test_a_socket_with_a_request_or_a_stalled_download_is_not_silent():
-    with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        socket.create_connection(listener.getsockname()) as client,
-        listener.accept()[0] as server,
-    ):
-        cookie = server.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8)
-        client.send(b"?")
-        select.select([server], [], [])
-        assert cookie not in silent_sockets(0)
-        server.recv(1)
-        assert silent_sockets(0)[cookie] is False
-        assert cookie not in silent_sockets(3_600_000)
-        server.send(bytes(1 << 23), socket.MSG_DONTWAIT)
-        assert cookie not in silent_sockets(0)
 
 
 def test_a_canary_fails_for_a_broken_page_unless_the_others_have_it_too():

@@ -9,7 +9,7 @@ from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
 from farmd.balancing.tallies import NO_TALLIES, Symptom, Votes, Window
 from farmd.daemon.network import balancing
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.model.traffic import DEADLINES_MS, GroupSample, Outcomes
+from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes
 from farmd.stories.book import StoryBook
 from farmd.stories.moments import Moment
 from farmd.stories.sentence import compose
@@ -18,6 +18,13 @@ from tests.unit.fake_engine import FakeEngine
 
 GROUP = 1
 WELL = NodeReport(1, 0.0, 100, 100, False, ((Votes(0, 100),) * len(Window),) * len(Symptom))
+NO_SOCKETS = Mock(sockets=Mock(return_value=[]))
+
+
+def meter_with(sample):
+    return Mock(
+        sample=lambda _: {GROUP: sample}, active_groups=set, totals=lambda rules: dict.fromkeys(rules, NO_TRAFFIC)
+    )
 
 
 async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(monkeypatch):
@@ -33,7 +40,7 @@ async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(mon
         for _ in range(2 * seconds):
             now_ns += 500_000_000
             sample = GroupSample(dict.fromkeys(DEADLINES_MS, Outcomes()), result)
-            shell._meter = Mock(sample=Mock(return_value={GROUP: sample}))
+            shell._meter = meter_with(sample)
             await shell.poll()
         return [one.kind.code for one in (await shell.show()).findings]
 
@@ -46,7 +53,7 @@ async def test_a_node_that_answers_with_errors_goes_out_returns_and_says_why(mon
     engine = FakeEngine(ask=ask)
     eligibility = Eligibility(config, engine)
     weights = Mock(ceiling=Mock(return_value=100))
-    shell = balancing.LoadBalancing(config, engine, eligibility, weights, emit)
+    shell = balancing.LoadBalancing(config, NO_SOCKETS, engine, eligibility, weights, emit)
     clients = random.Random(1).getrandbits(200)
 
     assert await run(5, Outcomes(bad=clients)) == ["node-fails-clients"]
@@ -79,18 +86,18 @@ async def test_a_node_whose_clients_fare_well_reports_once_a_second_unless_a_pee
     config = farms.config()
     monkeypatch.setattr(type(config), "balanced", frozenset({GROUP}))
     weights = Mock(ceiling=Mock(return_value=100))
-    shell = balancing.LoadBalancing(config, FakeEngine(ask=ask), Mock(), weights, Mock())
+    shell = balancing.LoadBalancing(config, NO_SOCKETS, FakeEngine(ask=ask), Mock(), weights, Mock())
     clients = random.Random(1).getrandbits(200)
 
     async def sent(steps, result):
         nonlocal now_ns
         ask.reset_mock()
         sample = GroupSample(dict.fromkeys(DEADLINES_MS, Outcomes()), result)
-        shell._meter = Mock(sample=Mock(return_value={GROUP: sample}))
+        shell._meter = meter_with(sample)
         for _ in range(steps):
             now_ns += 100_000_000
             await shell.poll()
-        return [call.kwargs["wants_reply"] for call in ask.call_args_list]
+        return [call.kwargs["wants_reply"] for call in ask.call_args_list if call.kwargs["packed"]]
 
     assert await sent(15, Outcomes(good=clients)) == [False, False]
     shell.on_event(balancing.TRAFFIC_WANTED, {})
@@ -99,7 +106,10 @@ async def test_a_node_whose_clients_fare_well_reports_once_a_second_unless_a_pee
 
 
 def test_reports_count_only_under_the_same_configuration_and_format():
-    reports = {0: WELL, 3: replace(WELL, percent=8, symptom=Symptom.ERROR, tallies=NO_TALLIES)}
+    reports = {
+        0: WELL,
+        3: replace(WELL, percent=8, symptom=Symptom.ERROR, tallies=NO_TALLIES, failures=(3, 0, 9), blames_clients=True),
+    }
     packed = pack_reports(5, reports)
     assert unpack_reports(5, 1, 0.0, packed) == reports
     assert unpack_reports(6, 1, 0.0, packed) == unpack_reports(5, 1, 0.0, packed[:-1]) == {}

@@ -31,7 +31,7 @@ async def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket
     census = SocketCensus(farms.config(), bytes(16), engine, Mock())
     counts = [Census(1, 1, (empty, 0), is_complete=True) for empty in (0b11, 0b01, 0b01)]
     with patch.object(census, "take", AsyncMock(side_effect=counts)):
-        await census._count(Mock(at_ns=0, view_since_ns=0, bitmaps=()))
+        await census._count(Mock(at_ns=0, view_since_ns=0, bitmaps=(), view=None))
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
     ]

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides when a kept connection may be reset, on a node whose new clients go to other nodes. Pure.
+
+Browsers and proxies open another connection, and repeat a GET that got no answer. They do not repeat a POST, and a
+download breaks. So a connection goes between two requests, or when its request is lost anyway.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+from farmd.balancing.tallies import HANGS, Symptom
+from farmd.model.traffic import ClientWait, SocketActivity
+
+_HANG_MS = 1000
+_PATIENCE_MS = 10_000
+_ROLL_SILENCE_MS = 3000
+_REST_MS = 500
+_SMALL_ANSWER_BYTES = 2048
+"""An error page fits. Clients delay their acknowledgement, so a busy connection is never without one under way."""
+
+
+class LeaveReason(StrEnum):
+    """Why a node's clients of a group should go."""
+
+    PLANNED = "planned"
+    """The node is drained, slow or not healthy, but it serves the clients that it has."""
+    ROLL = "roll"
+    """Its application is about to be changed, which would cut them."""
+    FAILS = "fails"
+    """They get errors, or very late answers."""
+    HANGS = "hangs"
+    """They get no answers."""
+
+
+def leave_reason(failure: Symptom | None, since_late_answer_s: float) -> LeaveReason:
+    """Return the reason for a node that has this failure. While late answers come, its queue moves."""
+    if failure is None:
+        return LeaveReason.PLANNED
+    return LeaveReason.HANGS if failure in HANGS and since_late_answer_s * 1000 > _HANG_MS else LeaveReason.FAILS
+
+
+def may_reset(reason: LeaveReason, socket: SocketActivity, wait: ClientWait) -> bool:
+    """Return whether to reset a connection now."""
+    is_idle = _is_between_requests(socket, wait)
+    match reason:
+        case LeaveReason.PLANNED:
+            return False
+        case LeaveReason.ROLL:
+            return is_idle and not socket.unacknowledged_bytes and socket.silence_ms >= _ROLL_SILENCE_MS
+        case _ if socket.unacknowledged_bytes > _SMALL_ANSWER_BYTES:
+            return False
+        case _ if is_idle:
+            return True
+    return socket.silence_ms >= (_HANG_MS if reason is LeaveReason.HANGS else _PATIENCE_MS)
+
+
+def is_at_rest(socket: SocketActivity, wait: ClientWait) -> bool:
+    """Return whether nothing is under way in a connection, as between the messages of a stream."""
+    is_busy = socket.unread_bytes or socket.unacknowledged_bytes or not socket.is_accepted
+    return not is_busy and wait is not ClientWait.SURE and socket.silence_ms >= _REST_MS
+
+
+def _is_between_requests(socket: SocketActivity, wait: ClientWait) -> bool:
+    if wait in (ClientWait.MAYBE, ClientWait.SURE) or socket.unread_bytes or not socket.is_accepted:
+        return False
+    if wait is ClientWait.UNKNOWN:
+        return socket.sent_ms < socket.received_ms
+    # In HTTP/2 the client often speaks last. But a control frame may also have followed a request.
+    return socket.sent_ms <= socket.received_ms or socket.silence_ms >= _HANG_MS

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Notices that most of a node's requests fail, however few clients make them. Pure.
+
+Behind a CDN or a gateway two addresses are all the traffic, so there are never enough clients to count.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from farmd.balancing.tallies import Symptom, Votes
+
+COUNTED = (Symptom.ERROR, Symptom.LOGGED_ERROR, Symptom.LATE_2048_MS)
+"""The ways in which a request can fail."""
+LEAST_FAILURES = 20
+_LEAST_FRACTION = 0.4
+"""Less than half, because a browser asks for the icon after each failed page."""
+_LEAST_S = 0.25
+"""The broken pictures of one page fail all at once."""
+_GOOD_ANSWERS = 10
+"""So many in a row end a streak."""
+_PAUSE_S = 8.0
+_MEMORY_S = 30.0
+
+
+class FailureStreak:
+    """The requests of one group on this node since they began to fail in one way."""
+
+    def __init__(self) -> None:
+        self._votes = Votes()
+        self._began_s = 0.0
+        self._failed_s = 0.0
+        self._good_in_a_row = 0
+        self._recent: deque[tuple[float, int]] = deque()
+
+    @property
+    def failures(self) -> int:
+        """The failed requests of the last half minute, whether in a streak or not."""
+        return sum(count for _, count in self._recent)
+
+    @property
+    def votes(self) -> Votes | None:
+        """The requests of the streak, once it is too long for chance."""
+        is_long = self._votes.bad >= LEAST_FAILURES and self._failed_s - self._began_s >= _LEAST_S
+        return self._votes if is_long and self.failures >= LEAST_FAILURES else None
+
+    def add(self, now_s: float, requests: Votes) -> None:
+        """Take in the requests of one sample."""
+        while self._recent and now_s - self._recent[0][0] > _MEMORY_S:
+            self._recent.popleft()
+        if requests.bad:
+            self._recent.append((now_s, requests.bad))
+            if not self._votes.bad:
+                self._began_s = now_s
+            self._failed_s = now_s
+        self._good_in_a_row = 0 if requests.bad else self._good_in_a_row + requests.total
+        self._votes = Votes(self._votes.bad + requests.bad, self._votes.total + requests.total)
+        is_over = self._good_in_a_row >= _GOOD_ANSWERS or now_s - self._failed_s > _PAUSE_S
+        if is_over or self._votes.fraction < _LEAST_FRACTION:
+            self.end()
+
+    def end(self) -> None:
+        """End the streak. Its failures stay known."""
+        self._votes = Votes()

@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Lists and ends the TCP connections that clients have with this node, by rule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, replace
+from time import monotonic
+
+from farmd.config.farm.values import FarmConfig
+from farmd.filter.hash import bucket_of
+from farmd.host.net import conntrack, interfaces, link_state, sockets
+from farmd.host.net.socket_activity import activities
+from farmd.host.net.sockets import Connection
+from farmd.model.rules import ALL_PORTS, Address, ClientConnection, Protocol, Rule, RuleBook
+from farmd.model.traffic import SocketActivity
+
+_ROUTES_S = 60.0
+"""The routes are read this seldom, because that takes longer than a listing."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientSocket:
+    """One connection of a client, at the moment of the listing."""
+
+    connection: Connection
+    activity: SocketActivity
+    rule: Rule
+    bucket: int
+
+    @property
+    def ends(self) -> ClientConnection:
+        """As the filter knows it."""
+        return ClientConnection(self.connection.client, self.connection.cport, self.rule.vip, self.connection.vport)
+
+
+class ClientSockets:
+    """Its methods block, and raise KernelError."""
+
+    def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
+        self._config = config
+        self._hash_key = hash_key
+        self._rules = [rule for rule in config.rules if rule.protocol is Protocol.TCP]
+        if not config.filters:  # A load balancer outside may rewrite the VIP to an address of the node.
+            with_ports = [rule for rule in self._rules if rule.ports != ALL_PORTS]
+            self._rules += [replace(rule, vip=own) for rule in with_ports for own in config.me.addresses]
+        self._routes: tuple[float, Callable[[Address], bool]] | None = None
+
+    def sockets(self, groups: Collection[int], *, only_unread: bool = False) -> list[ClientSocket]:
+        """Return the connections of these groups that the application has. See `activities`."""
+        found = []
+        book = self._book(groups)
+        for connection, activity in activities(self._vips(groups), only_unread=only_unread).items():
+            rule = book.find(connection.vip, Protocol.TCP, connection.vport)
+            if rule is not None and self._is_outside(connection.client, connection.vip):
+                bucket = bucket_of(self._hash_key, rule.affinity, connection.client, connection.cport)
+                found.append(ClientSocket(connection, activity, rule, bucket))
+        return found
+
+    def count(self, groups: Collection[int]) -> int:
+        """Return how many connections of these groups there are, with those that NAT passes on."""
+        return len(self.sockets(groups)) + len(self._passed_on(groups))
+
+    def end_all(self, groups: Collection[int]) -> None:
+        """Reset all that `count` counts."""
+        sockets.end(socket.connection for socket in self.sockets(groups))
+        for tracked in self._passed_on(groups):
+            conntrack.forget(tracked)
+
+    def _book(self, groups: Collection[int]) -> RuleBook:
+        return RuleBook(rule for rule in self._rules if rule.group in groups)
+
+    def _vips(self, groups: Collection[int]) -> set[Address]:
+        return {rule.vip for rule in self._rules if rule.group in groups}
+
+    def _passed_on(self, groups: Collection[int]) -> list[ClientConnection]:
+        found = []
+        book = self._book(groups)
+        for tracked in conntrack.passed_on(self._vips(groups)):
+            rule = book.find(tracked.vip, Protocol.TCP, tracked.vip_port)
+            if rule is not None and self._is_outside(tracked.client, tracked.vip):
+                found.append(tracked)
+        return found
+
+    def _is_outside(self, client: Address, vip: Address) -> bool:
+        """Checks, programs and containers on this server bypass the filter, so no other node takes them."""
+        if client == vip:
+            return False
+        if self._routes is None or monotonic() - self._routes[0] > _ROUTES_S:
+            self._routes = (monotonic(), link_state.is_behind(interfaces.for_clients(self._config)))
+        return self._routes[1](client)

@@ -1,0 +1,246 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes kept connections follow their buckets when this node is ejected, sheds clients, is drained or has its turn.
+
+The web server is asked first to say goodbye itself. `farmd.balancing.leaving` decides on resets.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import closing
+from dataclasses import dataclass, field
+from math import inf
+from time import thread_time
+
+from farmd.balancing.leaving import LeaveReason, is_at_rest, may_reset
+from farmd.base.errors import FarmError
+from farmd.base.phrases import counted, listed
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.values import CheckKind, MoveConnections
+from farmd.daemon.network.balancing import LoadBalancing
+from farmd.daemon.network.client_sockets import ClientSocket, ClientSockets
+from farmd.daemon.policy.health import shared_groups
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.meter import TrafficMeter
+from farmd.host import systemd
+from farmd.host.net import sockets
+from farmd.host.net.sockets import Connection
+from farmd.model.events import EventType
+from farmd.model.rules import Rule
+from farmd.model.unavailability import Unavailability
+
+_GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy"})
+"""At a reload these finish their requests, close idle connections, and send GOAWAY in HTTP/2."""
+_HTTPS_PORT = 443
+_GOODBYE_S = 1.0
+"""The time that a goodbye gets before any reset, and before the next goodbye."""
+_STREAM_S = 10.0
+"""What rests in a connection so long after the goodbye is a stream, which may never end."""
+_HURRY_S = 2.0
+_HURRIED_STEP_S = 0.02
+"""A proxy's connection is idle only for moments, and fails a request between any two of them."""
+_STEP_S = 0.25
+_REST = 5
+_CALM_REST = 50
+"""The pause after a listing is at least so many times its processor time."""
+
+
+@dataclass(slots=True)
+class _Departure:
+    """What has been done for the connections of one group since they should go."""
+
+    told_s: dict[bytes, float] = field(default_factory=dict)
+    """By cookie, when the web server was asked to say goodbye."""
+    goodbye_s: float = -inf
+    has_said_goodbye: bool = False
+    streams: set[bytes] = field(default_factory=set)
+    has_told_of_streams: bool = False
+    failing_since_s: float = inf
+    resets: int = 0
+    """Those that no event has told of yet."""
+
+
+class KeptConnections(Controller):
+    """Works only while this node has connections in buckets that it has lost for one of these reasons."""
+
+    name = "kept"
+    wakes_on = (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
+    tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        hash_key: bytes,
+        clients: ClientSockets,
+        engine: EngineSupervisor,
+        balancing: LoadBalancing,
+        emit: EmitEvent,
+    ) -> None:
+        super().__init__(emit)
+        self._clients = clients
+        self._config = config
+        self._hash_key = hash_key
+        self._engine = engine
+        self._balancing = balancing
+        modules = {module.name: module for module in config.modules}
+        self._modules = {group: modules.get(config.groups[group].name) for group in shared_groups(config)}
+        self._rolled: Collection[int] = ()
+        self._departures: dict[int, _Departure] = {}
+
+    def roll(self, groups: Collection[int]) -> None:
+        """Say in which groups a rolling operation waits for the connections to end."""
+        if groups != self._rolled:
+            self._rolled = groups
+            self.wake()
+
+    def count_streams(self) -> int:
+        """Return how many connections of a drained node are streams, for which no drain waits. Blocks."""
+        streams = {group: set(left.streams) for group, left in list(self._departures.items()) if left.streams}
+        found = self._clients.sockets(streams) if streams else ()
+        return sum(socket.connection.cookie in streams[socket.rule.group] for socket in found)
+
+    async def run(self) -> None:
+        """Take steps until cancelled."""
+        with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
+            await super().run()
+
+    async def step(self) -> StepResult:
+        """Say goodbye to the connections that should go, and reset those that may be reset."""
+        report = await self._engine.report()
+        reasons = self._reasons(report)
+        for group in self._departures.keys() - reasons.keys():
+            self._tell_of_resets(group)
+            del self._departures[group]
+        if not reasons:
+            # The filter may get the view's bitmaps only after the view's start.
+            is_settled = report.started and report.at_ns - report.view_since_ns > 1e9
+            return StepResult(again_s=UNTIL_WOKEN if is_settled else _STEP_S)
+        now_s = asyncio.get_running_loop().time()
+        for group, reason in reasons.items():
+            departure = self._departures.setdefault(group, _Departure())
+            fails = reason in (LeaveReason.FAILS, LeaveReason.HANGS)
+            departure.failing_since_s = min(departure.failing_since_s, now_s) if fails else inf
+        found, cost_s = await asyncio.to_thread(self._list, report, reasons)
+        is_hurried = False
+        for group, reason in reasons.items():
+            departure = self._departures[group]
+            kept = [socket for socket in found if socket.rule.group == group]
+            await self._say_goodbye(group, kept, now_s)
+            if report.view is not None and self._config.me.id in report.view.drained:
+                self._find_streams(group, kept, now_s)
+            if reason is not LeaveReason.PLANNED and kept and now_s - departure.goodbye_s >= _GOODBYE_S:
+                departure.resets += await asyncio.to_thread(self._reset, reason, kept)
+            if kept and 0 <= now_s - departure.failing_since_s < _HURRY_S:
+                is_hurried = True
+            else:
+                self._tell_of_resets(group)
+        pause_s = max(_HURRIED_STEP_S, _REST * cost_s) if is_hurried else max(_STEP_S, _CALM_REST * cost_s)
+        return StepResult(again_s=pause_s)
+
+    def _reasons(self, report: EngineReport) -> dict[int, LeaveReason]:
+        """Return why connections should go, for the groups in which this node has some in other nodes' buckets."""
+        if report.view is None or not self._engine.goes_by_our_config(report):
+            return {}
+        me = self._config.me.id
+        found = {}
+        for group, bitmaps in enumerate(report.bitmaps):
+            if group not in self._modules or not bitmaps.held:
+                continue
+            is_well = report.unavailability(me, group) is Unavailability.NONE
+            if group in self._rolled:
+                found[group] = LeaveReason.ROLL
+            elif self._asked(group) is MoveConnections.NONE:
+                continue
+            elif me in report.view.drained:
+                found[group] = LeaveReason.PLANNED
+            elif not is_well or self._balancing.is_lowered(group):
+                found[group] = self._balancing.leave_reason(group)
+        return found
+
+    def _asked(self, group: int) -> MoveConnections:
+        module = self._modules[group]
+        return module.move_connections if module else MoveConnections.HTTP
+
+    def _list(self, report: EngineReport, reasons: Mapping[int, LeaveReason]) -> tuple[list[ClientSocket], float]:
+        """Return the connections that should go, and the processor time that it took to find them."""
+        began_s = thread_time()
+        groups = [group for group, reason in reasons.items() if reason is not LeaveReason.PLANNED or self._units(group)]
+        held = []
+        for socket in self._clients.sockets(groups) if groups else ():
+            if report.bitmaps[socket.rule.group].held >> socket.bucket & 1:
+                held.append(socket)
+        rules = {socket.rule.index: socket.rule for socket in held}
+        totals = self._meter.totals(rules) if rules else {}
+        movable = set()
+        for index, rule in rules.items():
+            is_wanted = reasons[rule.group] is LeaveReason.ROLL or self._asked(rule.group) is MoveConnections.ALL
+            if is_wanted or totals[index].statuses or self._is_https(rule):
+                movable.add(index)
+        return [socket for socket in held if socket.rule.index in movable], thread_time() - began_s
+
+    def _is_https(self, rule: Rule) -> bool:
+        """TLS hides the protocol, so the port tells it, or a check that asks for a page there."""
+        module = self._modules[rule.group]
+        checked = (check.endpoint()[1] for check in (module.checks if module else ()) if check.kind is CheckKind.HTTP)
+        return len(rule.ports) == 1 and rule.port in (_HTTPS_PORT, *checked)
+
+    def _units(self, group: int) -> list[str]:
+        """Return the services of a group that can say goodbye."""
+        module = self._modules[group]
+        if module is None or module.move_connections is MoveConnections.NONE or not systemd.present():
+            return []
+        return [unit for unit in module.services if unit.removesuffix(".service") in _GRACEFUL_SERVERS]
+
+    async def _say_goodbye(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
+        """Reload the web server, once for each connection: a reload leaves old workers while they have streams."""
+        departure = self._departures[group]
+        is_new = any(socket.connection.cookie not in departure.told_s for socket in kept)
+        if not is_new or now_s - departure.goodbye_s < _GOODBYE_S or not (units := self._units(group)):
+            return
+        departure.told_s = {
+            socket.connection.cookie: departure.told_s.get(socket.connection.cookie, now_s) for socket in kept
+        }
+        departure.has_said_goodbye = await systemd.begin_reload(units)
+        if departure.has_said_goodbye:
+            departure.goodbye_s = now_s
+            name = self._config.groups[group].name
+            text = f"{self._config.me.name} reloads {listed(units)}, so that the kept connections of {name} move"
+            self._emit(EventType.CONNECTIONS_GOODBYE, text, {"group": name, "count": len(kept)})
+
+    def _find_streams(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
+        departure = self._departures[group]
+        if not departure.has_said_goodbye:
+            return
+        for socket in kept:
+            cookie = socket.connection.cookie
+            is_due = cookie not in departure.streams and now_s - departure.told_s.get(cookie, now_s) >= _STREAM_S
+            if is_due and is_at_rest(socket.activity, self._meter.wait_of(self._hash_key, socket.ends)):
+                departure.streams.add(cookie)
+        if departure.streams and not departure.has_told_of_streams:
+            departure.has_told_of_streams = True
+            name = self._config.groups[group].name
+            what = f"streams of {name}, such as WebSockets, stay open on {self._config.me.name}"
+            text = f"{what}. The drain does not wait for them; they end with the application, or at drain_deadline_s"
+            self._emit(EventType.CONNECTIONS_STAY, text, {"group": name, "count": len(kept)})
+
+    def _reset(self, reason: LeaveReason, kept: list[ClientSocket]) -> int:
+        def are_due() -> Iterator[Connection]:
+            """One by one, so that the meter's word is only microseconds old at the reset."""
+            for socket in kept:
+                if may_reset(reason, socket.activity, self._meter.wait_of(self._hash_key, socket.ends)):
+                    self._meter.forget(self._hash_key, socket.ends)
+                    yield socket.connection
+
+        return sockets.end(are_due())
+
+    def _tell_of_resets(self, group: int) -> None:
+        departure = self._departures[group]
+        if departure.resets and departure.failing_since_s < inf:
+            name = self._config.groups[group].name
+            what = f"{counted(departure.resets, 'kept connection')} of {name}"
+            text = f"{self._config.me.name} has reset {what}, so that their clients go to a node that serves them"
+            self._emit(EventType.CONNECTIONS_RESET, text, {"group": name, "count": departure.resets})
+        departure.resets = 0
