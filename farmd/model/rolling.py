@@ -37,7 +37,7 @@ class RollStage(StrEnum):
     SERVING = "serving"
     """The lease only keeps other rolling operations away."""
     DRAINING = "draining"
-    """It gets new clients only as a last resort, and closes idle connections."""
+    """It gets new clients only as a last resort, and moves its kept connections."""
     OUT = "out"
     """It gets no new clients, and failed checks restart nothing."""
     CANARY = "canary"

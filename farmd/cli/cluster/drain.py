@@ -28,6 +28,9 @@ def drain(
 ) -> None:
     """Give NODE no new clients, and wait until it has none left.
 
+    A module's nginx, Apache or HAProxy is reloaded, so that browsers and proxies go on at another node. The drain
+    then does not wait for WebSockets and event streams, which stay open.
+
     The connections have an hour to end, or `drain_deadline_s` in farm.toml; then they are reset. If NAT on NODE
     passes a connection on, as for a container, its client notices that only at its next packet, and farmd does not
     report that cut. Behind an outside load balancer farmd resets nothing.

@@ -37,6 +37,7 @@ BEATS_PER_LEASE = range(5, 21)
 """A renewal may take three heartbeats, and the protocol's other waits are made for a lease of five or more."""
 MOST_SLACK = 3
 """See `Timing.slack`."""
+_HTTPS_PORTS = (443, 8443)
 _MS_NS = 1_000_000
 
 
@@ -317,6 +318,14 @@ class ApplicationsConfig:
     def service_rules(self) -> tuple[Rule, ...]:
         """The rules that name a service's ports. Those of a floating VIP do not: perhaps nothing listens there."""
         return tuple(rule for rule in self.rules if rule.vip not in self.floating_vips)
+
+    @cached_property
+    def https_rules(self) -> tuple[Rule, ...]:
+        """The rules for HTTPS. TLS hides the protocol, so the port tells it, or a check that asks for a page there."""
+        checks = (check for module in self.modules for check in module.checks)
+        ports = {*_HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
+        single = (rule for rule in self.rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1)
+        return tuple(rule for rule in single if rule.port in ports)
 
     @cached_property
     def shared_vips(self) -> tuple[Address, ...]:

@@ -18,7 +18,7 @@ from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.values import CheckKind, MoveConnections
+from farmd.config.module.values import MoveConnections
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.client_sockets import ClientSocket, ClientSockets
 from farmd.daemon.policy.health import shared_groups
@@ -29,12 +29,10 @@ from farmd.host import systemd
 from farmd.host.net import sockets
 from farmd.host.net.sockets import Connection
 from farmd.model.events import EventType
-from farmd.model.rules import Rule
 from farmd.model.unavailability import Unavailability
 
 _GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy"})
 """At a reload these finish their requests, close idle connections, and send GOAWAY in HTTP/2."""
-_HTTPS_PORT = 443
 _GOODBYE_S = 1.0
 """The time that a goodbye gets before any reset, and before the next goodbye."""
 _STREAM_S = 10.0
@@ -177,15 +175,9 @@ class KeptConnections(Controller):
         movable = set()
         for index, rule in rules.items():
             is_wanted = reasons[rule.group] is LeaveReason.ROLL or self._asked(rule.group) is MoveConnections.ALL
-            if is_wanted or totals[index].statuses or self._is_https(rule):
+            if is_wanted or totals[index].statuses or rule in self._config.https_rules:
                 movable.add(index)
         return [socket for socket in held if socket.rule.index in movable], thread_time() - began_s
-
-    def _is_https(self, rule: Rule) -> bool:
-        """TLS hides the protocol, so the port tells it, or a check that asks for a page there."""
-        module = self._modules[rule.group]
-        checked = (check.endpoint()[1] for check in (module.checks if module else ()) if check.kind is CheckKind.HTTP)
-        return len(rule.ports) == 1 and rule.port in (_HTTPS_PORT, *checked)
 
     def _units(self, group: int) -> list[str]:
         """Return the services of a group that can say goodbye."""

@@ -25,12 +25,9 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.model.answers import BusiestClients, TrafficHistoryData
-from farmd.model.rules import Protocol
 from farmd.model.statuses import StatusCounts
 from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
 from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
-
-_HTTPS_PORTS = (443, 8443)
 
 
 class TrafficMonitor(Controller):
@@ -112,13 +109,7 @@ class TrafficMonitor(Controller):
 
 def logged_https_rules(config: FarmConfig) -> set[int]:
     """Return the rules whose requests should stand in a log. A proxy's other ports may carry any protocol."""
-    checks = (check for module in config.modules for check in module.checks)
-    ports = {*_HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
-    return {
-        rule.index
-        for rule in config.rules
-        if rule.group in config.access_logs and rule.protocol is Protocol.TCP and any(at in rule.ports for at in ports)
-    }
+    return {rule.index for rule in config.https_rules if rule.group in config.access_logs}
 
 
 def _decode(text: str) -> list[TrafficRecorder]:

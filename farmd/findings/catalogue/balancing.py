@@ -61,7 +61,7 @@ FEW_ADDRESSES = warning(
     "{group} has only {clients} client addresses, as behind a CDN or a proxy, so {busiest} answers {percent} % of "
     "its requests",
     'If the site keeps no sessions on its nodes, give its rules affinity = "client-ip-port"'
-    "{is_module:?: `farmctl module edit {group}`}",
+    "{is_module:?, with `farmctl module edit {group}`}",
     runbook="some-clients-fail",
     varying=("clients", "busiest", "percent"),
 )
