@@ -29,7 +29,8 @@ drop_wheel() {
 
 drop_bytecode() {
     [ -d "$home/lib" ] || return 0
-    find "$home/lib" -name __pycache__ -prune -exec rm -rf {} +
+    # A farmctl or a standby's drill may write bytecode meanwhile. What stays is harmless: Python compares it with its source.
+    find "$home/lib" -name __pycache__ -prune -exec rm -rf {} + || true
 }
 
 # The units may not write bytecode, and would compile at each start. Nothing here uses Pygments' 300 languages.
