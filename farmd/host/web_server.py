@@ -68,7 +68,10 @@ def outline_of(ready: str, pid: int) -> WebOutline:
 
 
 def _nginx_build(pid: int) -> NginxBuild:
-    options = dict(re.findall(r" --([\w-]+)=(\S+)", programs.run([f"/proc/{pid}/exe", "-V"]).errors))
+    program = Path(f"/proc/{pid}/exe")
+    if not program.readlink().name.startswith("nginx"):  # A wrapper, to which -V may mean anything.
+        return NginxBuild()
+    options = dict(re.findall(r" --([\w-]+)=(\S+)", programs.run([program, "-V"]).errors))
     return NginxBuild(Path(options.get("prefix", "/usr/local/nginx")), options.get("http-log-path", "logs/access.log"))
 
 

@@ -139,6 +139,15 @@ def test_what_is_written_between_stage_and_switch_is_not_lost(make_cluster, monk
     assert [file.read_text() for file in two.home.glob("kept/*/index.html")] == ["late edit"]
 
 
+def test_a_node_that_lacks_certbots_files_names_the_command_that_shares_them(make_cluster):
+    said = "nginx: [emerg] open() /etc/letsencrypt/options-ssl-nginx.conf failed"
+    validate = f'! grep -qs ssl "$FARMD_PATH/index.html" || {{ echo "{said}" >&2; exit 1; }}'
+    first, _ = make_cluster(2, replace(SITE, validate=validate)).agents
+    first.write("index.html", "ssl")
+
+    assert "farmctl certbot -d NAME --keep" in refusal(first).next_step
+
+
 def test_no_node_switches_if_one_rejects_the_version_that_it_sees_at_the_path(make_cluster):
     validate = 'cd "$FARMD_PATH" && ! touch x 2>/dev/null && ! grep -sf forbidden index.html'
     reload = 'cat "$FARMD_PATH/index.html" >> "$FARMD_PATH.reloaded"'
