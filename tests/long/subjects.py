@@ -19,11 +19,11 @@ _NETWORK = (
     "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
     "servers/rented servers/strict_switch"
 )
-_BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy"
+_BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites"
 _MODULES = (
     "sim/joint/* lab/deploy lab/kubernetes_api lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
     "servers/catalogue servers/command_checks servers/modules servers/ocf servers/safekit servers/services "
-    "servers/wordpress"
+    "servers/sites servers/wordpress"
 )
 _DATABASES = (
     "servers/adding servers/database servers/deciding servers/footprint servers/fronted servers/growth "
