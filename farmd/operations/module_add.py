@@ -153,8 +153,7 @@ def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operat
 
 def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: Operator) -> Affinity | None:
     """Return the affinity for the rules of `plan`; None for the template's. A choice is asked for only once."""
-    planned = parse_module(plan, current / MODULE_FILE)
-    if planned.mode is not ModuleMode.FARM:
+    if tables(plan).get("mode", ModuleMode.FARM) != ModuleMode.FARM:
         if new.affinity:
             raise AFFINITY_NEEDS_FARM.error(module=current.name)
         return None
@@ -162,6 +161,8 @@ def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: 
         return new.affinity
     if current.is_dir():
         return affinity_of(load_any(current))
+    with store.named_as(new.source, current):
+        planned = parse_module(plan, current / MODULE_FILE)
     farm_toml = read_text(config)
     if inherited := inherited_affinity(farm_toml, planned):
         return inherited

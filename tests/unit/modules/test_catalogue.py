@@ -321,7 +321,7 @@ def test_a_refused_add_shows_no_plan(
 ) -> None:
     client, wanted = MagicMock(), ReadyOptions("192.0.2.100", other="node2")
     client.modules().data = {"modules": [{"name": has, "mode": "mirror", "vips": [wanted.vip]}]}
-    client.plan_module().data = {"text": "# the plan", "notes": ["node2 loses its files"]}
+    client.plan_module().data = {"text": 'mode = "mirror"', "notes": ["node2 loses its files"]}
     client.compare_configuration.side_effect = Refused("module db", "node2 does not answer", "Bring it back")
     monkeypatch.setattr(Session, "client", lambda _: client)
     monkeypatch.setattr("farmd.config.module.store.prepared", MagicMock())
