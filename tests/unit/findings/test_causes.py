@@ -87,3 +87,16 @@ def test_a_standby_that_is_behind_is_the_cause_whichever_node_says_so(resync, im
     report(cluster, "node2", mirrors.NOT_IN_SYNC(mirror="shopdb"))
     report(cluster, "node1", modules.MODULE_WAITS(module="shopdb", cause="it falls behind"))
     assert causes(cluster) == [(impact, "not-in-sync", "node1")]
+
+
+@pytest.mark.parametrize(
+    ("affinity", "clients", "is_advised"),
+    [("client-ip", 1, True), ("client-ip-port", 1, False), ("client-ip", 40, False)],
+)
+def test_few_addresses_that_unbalance_the_nodes_get_advice(affinity, clients, is_advised):
+    visit_website(cluster := Cluster(), clients=clients)
+    for node, status in cluster.said.items():
+        status["traffic"] = status["traffic"] if node in NODES[:2] else []
+        for rule in status["rules"]:
+            rule["affinity"] = affinity
+    assert causes(cluster) == [("warning", "few-addresses", "node1")] * is_advised

@@ -6,7 +6,7 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
-from farmd.balancing.tallies import NO_TALLIES, Symptom, Votes, Window
+from farmd.balancing.tallies import NO_TALLIES, RecentClients, Symptom, Votes, Window
 from farmd.daemon.network import balancing
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes
@@ -113,3 +113,12 @@ def test_reports_count_only_under_the_same_configuration_and_format():
     packed = pack_reports(5, reports)
     assert unpack_reports(5, 1, 0.0, packed) == reports
     assert unpack_reports(6, 1, 0.0, packed) == unpack_reports(5, 1, 0.0, packed[:-1]) == {}
+
+
+def test_what_follows_an_error_at_once_does_not_erase_it_but_a_later_page_does():
+    clients = RecentClients()
+    clients.add(0.0, {Symptom.LOGGED_ERROR: Outcomes(bad=1)})
+    clients.add(0.2, {Symptom.LOGGED_ERROR: Outcomes(good=1)})
+    assert clients.tallies(1)[Symptom.LOGGED_ERROR][Window.SECONDS] == Votes(1, 1)
+    clients.add(3.0, {Symptom.LOGGED_ERROR: Outcomes(good=1)})
+    assert clients.tallies(1)[Symptom.LOGGED_ERROR][Window.SECONDS] == Votes(0, 1)
