@@ -114,7 +114,7 @@ def test_a_favicon_does_not_hide_that_all_pages_fail_under_tls(site):
         PlannedCrowd(site.visitors_namespace, plan, port=POOL_TLS_PORT, is_tls=True, timeout_s=5) as crowd,
     ):
         farm.wait("the verdict tells of the errors", verdict, seconds=60)
-        assert {view.is_served for view in crowd.views() if view.kind is RequestKind.ASSET} == {True}
+        assert {view.status for view in crowd.views() if view.kind is RequestKind.ASSET} == {404}
     assert {percent(farm, node, POOL_TLS_GROUP) for node in NODES} == {100}
 
 
