@@ -78,7 +78,7 @@ def compare(cases: Sequence[str], columns: Sequence[str]) -> dict[str, Any]:
             site.form()
         for number, (affinity, case) in enumerate(itertools.product(affinities, cases)):
             if number:
-                _forget(site)
+                site.forget_faults()
             if affinity != DEFAULT and case == cases[0]:
                 _set_affinity(site, affinity)
             found[case][affinity] = _measure(site, CASES[case], VIP)
@@ -206,12 +206,6 @@ def _is_ever_healthy(site: ReferenceSite, node: str, end_s: float) -> bool:
             return False
         time.sleep(_ASK_EVERY_S)
     return True
-
-
-def _forget(site: ReferenceSite) -> None:
-    """A new farmd knows nothing of earlier faults."""
-    site.run_on_all("systemctl restart farmd")
-    site.wait_healthy()
 
 
 def _set_affinity(site: ReferenceSite, affinity: str) -> None:

@@ -159,6 +159,11 @@ class ReferenceSite:
             "all nodes are healthy", lambda: all(self.farm.status(node)["healthy"] for node in self.nodes), seconds=120
         )
 
+    def forget_faults(self) -> None:
+        """Restart farmd on all nodes. Else a node that has failed stays on trial until it has served visitors."""
+        self.run_on_all("systemctl restart farmd")
+        self.wait_healthy()
+
     def crowd(
         self, plan: Iterable[PlannedVisit] | None = None, *, address: Address = VIP, timeout_s: float = PATIENCE_S
     ) -> PlannedCrowd:

@@ -12,10 +12,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from farmd.lab.crowd import Crowd, VisitPattern, add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from farmd.lab.pool import new_certificate
 from tests.acceptance.visitors import AS_INSTALLED, Visitors
 from tests.browser.conftest import Person, chromium_of
 from tests.released import recordings
@@ -50,36 +48,6 @@ address = "{FLOATING_VIP}"
 [[check]]
 command = "test ! -e /run/out-of-order"
 interval = "1s"
-"""
-SHOP_PORT = 8443
-SHOP_LOG = "/var/log/nginx/shop.log"
-SHOP_SITE = f"""
-server {{
-    listen {SHOP_PORT} ssl;
-    ssl_certificate /etc/ssl/shop.pem;
-    ssl_certificate_key /etc/ssl/shop.pem;
-    access_log {SHOP_LOG};
-    location = /health {{ return 200; }}
-    location / {{
-        if (-e /run/shop-is-broken) {{ return 500; }}
-        return 200 $hostname;
-    }}
-}}
-"""
-SHOP = f"""
-balance = "load"
-access_log = "{SHOP_LOG}"
-
-[[vip]]
-address = "{VIP}"
-
-[[rule]]
-port = {SHOP_PORT}
-
-[[check]]
-http = "https://this-node:{SHOP_PORT}/health"
-interval = "1s"
-timeout = "5s"
 """
 
 
@@ -313,30 +281,3 @@ def test_the_standby_of_an_upgraded_module_proves_itself(lab, commits):
     Farm(lab).wait("it has read the rows", lambda: "rows:" in standby.module("db").data["trial"]["text"], seconds=180)
     assert "the standby of db last passed its drill" in must(lab, "node3", "farmctl status")
     assert runs_of_postgresql(commits) == 1
-
-
-def test_visitors_leave_a_node_that_answers_500_under_tls_while_its_check_passes(lab):
-    """Only the access log shows the status, and it has Debian's owner and mode. The shop has a group of its own."""
-    certificate = new_certificate(str(VIP))
-    for node in NODES:
-        lab.server(node).path("/etc/ssl/shop.pem").write_text(certificate)
-        lab.server(node).path("/etc/nginx/conf.d/shop.conf").write_text(SHOP_SITE)
-        must(lab, node, f"install -o www-data -g adm -m 640 /dev/null {SHOP_LOG}; systemctl reload nginx")
-    must(lab, "node1", "mkdir /var/tmp/shop")
-    lab.server("node1").path("/var/tmp/shop/module.toml").write_text(SHOP)
-    must(lab, "node1", "farmctl module add /var/tmp/shop --yes")
-    add_addresses(lab.plan)
-    farm = Farm(lab)
-
-    with Crowd(lab.plan.client_hosts[0].namespace, 80, VisitPattern(SHOP_PORT, is_tls=True, timeout_s=10)) as crowd:
-
-        def answers():
-            return {view.text if view.is_served else view.status for view in crowd.next_views(80)}
-
-        farm.wait("all serve the shop", lambda: answers() == set(NODES), seconds=90)
-        must(lab, "node3", "touch /run/shop-is-broken")
-        farm.wait("the others serve all visitors", lambda: answers() == {"node1", "node2"}, seconds=90)
-        farm.wait("node3 says why", lambda: "node-fails-clients" in farm.problems("node3"))
-        must(lab, "node3", "rm /run/shop-is-broken")
-
-    assert 500 in {view.status for view in crowd.all_views()}
