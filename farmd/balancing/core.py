@@ -30,7 +30,7 @@ from farmd.balancing.outliers import (
 )
 from farmd.balancing.reports import NodeReport
 from farmd.balancing.streaks import COUNTED, LEAST_FAILURES, FailureStreak
-from farmd.balancing.tallies import HANGS, RecentClients, Symptom, Tallies, Votes, Window
+from farmd.balancing.tallies import ERRORS, RecentClients, Symptom, Tallies, Votes, Window
 from farmd.model.traffic import Outcomes
 
 STEPS = (0, 2, 8, 16, 32, 64, 100)
@@ -45,6 +45,8 @@ _STEP_S = 2.0
 _STEP_WITH_SESSIONS_S = 10.0
 _FAILS_SESSIONS_S = 1.0
 """A move ends sessions, so errors must have lasted this long. Clients that hang have waited as long already."""
+_SEEN_EARLIER_S = 0.25
+"""If clients have waited for a second, a common fault is in the peers' reports of this age already."""
 _SETTLE_S = 2.0
 """The time that queues get after a move, before the node sheds more."""
 _OUT_S = 15.0
@@ -138,7 +140,7 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     has_sessions = any(one.has_sessions for one in (own, *peers))
     state = _clear(state, own)
     suspicion = _suspect(state, own, peers, has_sessions=has_sessions)
-    state, evidence = _confirm(state, now_s, suspicion, full, has_sessions=has_sessions)
+    state, evidence = _confirm(state, own, suspicion, full, has_sessions=has_sessions)
     if evidence is not None:
         if evidence.criterion.counts_requests and state.percent == FULL:
             enough = 2 * _failures(peers, evidence.criterion.symptom) + _FOLLOWING_FAILURES
@@ -182,13 +184,17 @@ def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *,
     """Return what speaks against the node at this moment."""
     full = [peer.tallies for peer in peers if peer.percent == FULL]
     certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
-    if evidence := find_evidence(own.tallies, full, certainty, only_failures=True):
+    evidence = find_evidence(own.tallies, full, certainty)
+    if evidence and has_sessions and not evidence.criterion.is_failure:
+        # Slowness moves no sessions. But on a node that is surely slow, the first very late clients are no chance.
+        evidence = find_evidence(own.tallies, full, RELAPSE, only_failures=True)
+    if evidence and evidence.criterion.is_failure:
         return evidence
-    if state.is_failing and state.evidence and (evidence := find_relapse(own.tallies, full, state.evidence.criterion)):
-        return evidence
-    if full and not any(node.blames_clients for node in (own, *peers)) and (evidence := _find_streak(own, peers)):
-        return evidence
-    return None if has_sessions else find_evidence(own.tallies, full, certainty)
+    if state.is_failing and state.evidence and (relapse := find_relapse(own.tallies, full, state.evidence.criterion)):
+        return relapse
+    if full and not any(node.blames_clients for node in (own, *peers)) and (streak := _find_streak(own, peers)):
+        return streak
+    return evidence
 
 
 def _find_streak(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | None:
@@ -208,16 +214,21 @@ def _find_unmoved(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | No
 
 
 def _confirm(
-    state: ShareState, now_s: float, evidence: Evidence | None, peers: Sequence[NodeReport], *, has_sessions: bool
+    state: ShareState, own: NodeReport, evidence: Evidence | None, peers: Sequence[NodeReport], *, has_sessions: bool
 ) -> tuple[ShareState, Evidence | None]:
     """Return evidence once it has lasted, and the peers have reported since it began: their fault may be the same."""
     if evidence is None:
         return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
+    criterion = evidence.criterion
     if (since_s := state.suspect_since_s) is None:
-        return replace(state, suspect_since_s=now_s), None
-    ends_sessions = has_sessions and state.evidence is None and evidence.criterion.symptom not in HANGS
-    lasts_s = _FAILS_SESSIONS_S if ends_sessions else evidence.criterion.lasts_s
-    is_sure = now_s - since_s >= lasts_s and 2 * sum(peer.at_s > since_s for peer in peers) > len(peers)
+        is_old = criterion.is_failure and criterion.symptom < Symptom.UNANSWERED
+        since_s = own.at_s - _SEEN_EARLIER_S * is_old
+        state = replace(state, suspect_since_s=since_s)
+    has_lasted = own.at_s - since_s >= criterion.lasts_s
+    if has_sessions and state.evidence is None and criterion.symptom in ERRORS:
+        began_s, last_s = own.errors_s
+        has_lasted = last_s - min(began_s, since_s) >= _FAILS_SESSIONS_S
+    is_sure = has_lasted and 2 * sum(peer.at_s > since_s for peer in peers) > len(peers)
     return state, evidence if is_sure else None
 
 
@@ -307,6 +318,7 @@ class GroupBalancer:
         self._node = node
         self._recent = RecentClients()
         self._streaks = {symptom: FailureStreak() for symptom in COUNTED}
+        self._erred_s = -inf
         self._has_symptoms = False
 
     @property
@@ -319,6 +331,8 @@ class GroupBalancer:
         self._recent.add(now_s, symptoms)
         for symptom, streak in self._streaks.items():
             streak.add(now_s, requests.get(symptom, Votes()))
+        if any(symptoms[symptom].bad for symptom in ERRORS if symptom in symptoms):
+            self._erred_s = now_s
         judged = (one for symptom, one in symptoms.items() if one.bad and symptom in _JUDGED)
         self._has_symptoms = any(one.bad.bit_count() > _ALERT_FRACTION * one.good.bit_count() for one in judged)
 
@@ -328,7 +342,8 @@ class GroupBalancer:
         state = self.state
         failures = tuple(streak.failures for streak in self._streaks.values())
         told = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
-        return NodeReport(self._node, now_s, ceiling, *told, self._streaks_of_few(tallies) if own else {})
+        errors_s = (min(self._streaks[symptom].began_s for symptom in ERRORS), self._erred_s)
+        return NodeReport(self._node, now_s, ceiling, *told, self._streaks_of_few(tallies) if own else {}, errors_s)
 
     def tallies(self, own: int) -> Tallies:
         """Return how the recent clients in the buckets `own` have fared."""

@@ -35,9 +35,10 @@ _ALL = tuple(Window)
 CRITERIA = (
     Criterion(Symptom.ERROR, Symptom.ERROR, _ALL, 0.1, 2, is_failure=True),
     Criterion(Symptom.LOGGED_ERROR, Symptom.LOGGED_ERROR, _ALL, 0.1, 2, is_failure=True),
-    Criterion(Symptom.UNREAD, Symptom.UNREAD, _ALL[1:], 0.5, 2, is_failure=True),
     Criterion(Symptom.LATE_2048_MS, Symptom.LATE_512_MS, _ALL[1:], 0.1, 2, is_failure=True),
     Criterion(Symptom.LATE_1024_MS, Symptom.LATE_256_MS, _ALL[1:], 0.2, 2, is_failure=True),
+    # The peers look at their sockets at other moments.
+    Criterion(Symptom.UNREAD, Symptom.UNREAD, _ALL[1:], 0.5, 2, lasts_s=1.0, is_failure=True),
     Criterion(Symptom.UNANSWERED, Symptom.LATE_32_MS, _ALL[:1], 0.95, 2),
     Criterion(Symptom.LATE_512_MS, Symptom.LATE_128_MS, _ALL[1:], 0.3, 8),
     Criterion(Symptom.LATE_256_MS, Symptom.LATE_64_MS, _ALL[1:], 0.3, 8),
@@ -139,6 +140,8 @@ def _is_over(windows: Sequence[Votes], window: Window) -> bool:
 
 def _is_worse(own: Votes, peer: Tallies, symptom: Symptom, window: Window, certainty: Certainty) -> bool:
     """Compare with the peer's worst window: a common fault does not begin or end on all nodes in the same moment."""
+    if symptom is Symptom.UNREAD and peer[Symptom.LATE_1024_MS][Window.SECONDS].fraction >= 0.5:
+        return False
     windows = peer[symptom][: max(window, Window.SECONDS) + 1]
     recent = [votes for votes in windows if votes.total >= FEW_CLIENTS]
     if not recent:  # Empty queues are sure without any clients to count.

@@ -6,6 +6,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from math import inf
 
 from farmd.balancing.streaks import COUNTED
 from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
@@ -39,6 +40,8 @@ class NodeReport:
     """It has given failing requests away, and they have failed on the other nodes, too."""
     streaks: Mapping[Symptom, Votes] = field(default_factory=dict)
     """The ways in which most of its requests fail. Peers are not told."""
+    errors_s: tuple[float, float] = (inf, -inf)
+    """When its streak of errors began, and when it last had an error. Peers are not told."""
 
 
 def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> bytes:

@@ -7,6 +7,7 @@ Behind a CDN or a gateway two addresses are all the traffic, so there are never 
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 
 from farmd.balancing.tallies import Symptom, Votes
 
@@ -43,6 +44,11 @@ class FailureStreak:
         """The requests of the streak, once it is too long for chance."""
         is_long = self._votes.bad >= LEAST_FAILURES and self._failed_s - self._began_s >= _LEAST_S
         return self._votes if is_long and self.failures >= LEAST_FAILURES else None
+
+    @property
+    def began_s(self) -> float:
+        """When the streak began, however short it is; infinite without one."""
+        return self._began_s if self._votes.bad else inf
 
     def add(self, now_s: float, requests: Votes) -> None:
         """Take in the requests of one sample."""

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from farmd.lab import netns, pool, visits
+from farmd.lab import netns, visits
 from farmd.lab.crowd import PlannedCrowd
 from farmd.lab.plan import CROWD_ADDRESSES, POOL_GROUP, POOL_PORT, POOL_TLS_GROUP, POOL_TLS_PORT, VIP
 from farmd.lab.pool import PoolFault
@@ -100,7 +100,7 @@ def test_a_frozen_server_of_another_protocol_goes_out_and_loses_its_connections_
 
 
 def test_a_favicon_does_not_hide_that_all_pages_fail_under_tls(site):
-    icon = SiteRequest(RequestKind.ASSET, pool.FAVICON, pause_s=0.15)
+    icon = SiteRequest(RequestKind.ASSET, "/", pause_s=0.15)  # The one path that does not fail.
     plan = visits.passers_by(8, [visits.page(), icon], keep_s=1, sources=CROWD_ADDRESSES[:60])
     farm = site.farm
 
@@ -114,7 +114,7 @@ def test_a_favicon_does_not_hide_that_all_pages_fail_under_tls(site):
         PlannedCrowd(site.visitors_namespace, plan, port=POOL_TLS_PORT, is_tls=True, timeout_s=5) as crowd,
     ):
         farm.wait("the verdict tells of the errors", verdict, seconds=60)
-        assert {view.status for view in crowd.views() if view.kind is RequestKind.ASSET} == {404}
+        assert {view.status for view in crowd.views() if view.kind is RequestKind.ASSET} == {200}
     assert {percent(farm, node, POOL_TLS_GROUP) for node in NODES} == {100}
 
 

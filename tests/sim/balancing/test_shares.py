@@ -99,6 +99,7 @@ def test_half_of_the_weight_stays_whatever_fails(seed):
 def test_sessions_stay_on_a_slow_node_and_leave_one_that_fails_them(seed):
     site = make(Site(seed, rate=60, has_sessions=True).run(1), SLOW).run(20)
     assert make(site, {"frozen_until_s": site.now_s + 1}).run(10).moves == []
+    assert make(make(site, ERRORS).run(0.7), {"error_rate": 0}).run(10).moves == []
     assert make(site, ERRORS).run(5).percents[2] <= 2
 
 
