@@ -12,14 +12,14 @@ _MEMBERSHIP = (
 )
 _PACKETS = (
     "packet/* native/* lab/balancing* lab/delivery lab/faults lab/nat lab/notice lab/quic lab/rules "
-    "lab/serving lab/upgrade servers/previous_directed servers/strict_switch"
+    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch"
 )
 _NETWORK = (
     "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
     "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
     "servers/rented servers/strict_switch"
 )
-_BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites"
+_BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites servers/reference_site"
 _MODULES = (
     "sim/joint/* lab/deploy lab/kubernetes_api lab/light lab/module* lab/patroni lab/provider_ip lab/routed "
     "servers/catalogue servers/command_checks servers/modules servers/ocf servers/safekit servers/services "
@@ -55,7 +55,7 @@ SUBJECTS = {
     "farmd/config/mirror": f"{_DATABASES} mirror/* released/*",
     "farmd/config/safekit": "servers/safekit",
     "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
-    "farmd/lab": "lab/* servers/power servers/cluster browser/ways metrics/*",
+    "farmd/lab": "lab/* servers/power servers/cluster servers/reference_site browser/ways metrics/*",
     # The farm.
     "ebpf": f"{_PACKETS} lab/trace",
     "cext": f"{_PACKETS} mirror/* checksum/* lab/sync",
