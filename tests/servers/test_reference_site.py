@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Visitors that keep their connections, on the reference site with all defaults. The tests share one cluster."""
 
+import math
 import time
 
 import pytest
 
 from farmd.lab import visits
+from farmd.lab.plan import CROWD_ADDRESSES
 from farmd.lab.pool import PoolFault
 from farmd.lab.visits import RequestKind
 from tests.support.reference_site import failed, reference_site
@@ -25,6 +27,18 @@ def shared_site():
 def site(shared_site):
     shared_site.forget_faults()
     return shared_site
+
+
+def verdicts_until(site, nodes, end_s):
+    """Return whether these nodes called the cluster healthy, as often as they were asked until then."""
+    verdicts = []
+
+    def has_ended():
+        verdicts.extend(site.farm.status(node)["healthy"] for node in nodes)
+        return time.monotonic() >= end_s
+
+    site.farm.wait("the time is over", has_ended, seconds=end_s - time.monotonic() + 60)
+    return verdicts
 
 
 def test_visitors_get_all_that_they_ask_for_and_see_each_fault(site):
@@ -78,3 +92,33 @@ def test_a_browser_that_asks_seldom_leaves_a_node_that_answers_500_and_stays_awa
 
     assert len(failed(pages)) <= 4, pages
     assert next(view for view in pages if view.is_served).began_s - fault_s < 15
+
+
+def test_no_regular_visitor_is_left_on_a_node_that_answers_500_and_the_cluster_is_not_healthy(site):
+    """A trial that reaches only one or two visitors must end too. Half of them keep their connections."""
+    node = site.nodes[-1]
+    keeping = visits.browsers(24, [visits.page()], present=24, stay_s=math.inf, sources=CROWD_ADDRESSES[:24])
+    closing = visits.passers_by(24, [visits.page()], keep_s=0, sources=CROWD_ADDRESSES[24:48])
+
+    with site.crowd(visits.together(keeping, closing)) as crowd:
+        assert node in {view.node for view in crowd.next_views(200)}
+        with site.fault(PoolFault.ERRORS, node):
+            site.farm.wait("it knows", lambda: "node-fails-clients" in site.farm.problems(node))
+            verdicts = verdicts_until(site, [node], time.monotonic() + 130)
+            views = crowd.views()
+
+    assert set(verdicts) == {False}
+    assert 0 < longest_failure_s(views) < 15
+
+
+def longest_failure_s(views):
+    """Return the longest time in which one address got nothing but errors."""
+    failing_since_s = {}
+    longest_s = 0
+    for view in views:
+        if view.is_served:
+            failing_since_s.pop(view.source, None)
+        else:
+            since_s = failing_since_s.setdefault(view.source, view.began_s)
+            longest_s = max(longest_s, view.began_s + view.took_s - since_s)
+    return longest_s
