@@ -6,11 +6,11 @@ import time
 
 import pytest
 
-from farmd.lab import visits
+from farmd.lab import pool, visits
 from farmd.lab.plan import CROWD_ADDRESSES
 from farmd.lab.pool import PoolFault
 from farmd.lab.visits import RequestKind
-from tests.support.reference_site import failed, reference_site
+from tests.support.reference_site import failed, reference_site, share_changes
 
 pytestmark = pytest.mark.lab
 
@@ -59,6 +59,27 @@ def test_visitors_get_all_that_they_ask_for_and_see_each_fault(site):
         with site.fault(PoolFault.MAINTENANCE, *site.nodes):
             site.farm.wait("all pages are a 503", lambda: statuses() == {503})
         site.farm.wait("all pages are good", lambda: statuses() == {200}, seconds=120)
+
+
+def test_websockets_that_gathered_on_one_node_while_the_others_were_away_change_no_share(site):
+    """The server pings, and each browser's answer looks like a request that is never answered."""
+    full, *away = site.nodes
+    sockets = visits.tabs(RequestKind.WEBSOCKET, 200, stay_s=3600)
+    pages = visits.passers_by(6, [visits.page()], keep_s=0)
+    for node in away:
+        site.run(full, f"farmctl drain {node} --wait 60")
+
+    with share_changes(site) as changes, site.crowd(visits.together(sockets, pages)) as crowd:
+        try:
+            site.farm.wait("one node has all", lambda: crowd.open_streams() == {full: 200}, seconds=60)
+        finally:
+            site.run(full, "\n".join(f"farmctl undrain {node}" for node in away))
+        site.wait_healthy()
+        verdicts = verdicts_until(site, site.nodes, time.monotonic() + 3 * pool.HEARTBEAT_S)
+        assert crowd.open_streams() == {full: 200}
+
+    assert (changes, set(verdicts), failed(crowd.views())) == ([], {True}, [])
+    assert {view.node for view in crowd.views()} == set(site.nodes)
 
 
 def test_a_drain_under_http2_and_an_open_tab_fails_no_request_and_ends_within_a_minute(site):
