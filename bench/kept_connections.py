@@ -127,13 +127,13 @@ def missed_goals(found: Mapping[str, Any]) -> Iterator[str]:
 
 
 def moved_after_s(views: Sequence[PageView], node: str, fault_s: float) -> float | None:
-    """Return how long after the fault the node's errors came to a stop; None if they never did."""
+    """Return how long after the fault the last request went to the node; None if they never stopped."""
     last_s = fault_s
     for view in views:
         if view.began_s > last_s + _QUIET_S and last_s > fault_s:
             return round(last_s - fault_s, 1)
         if view.node == node and not view.is_served:
-            last_s = max(last_s, view.began_s + view.took_s)
+            last_s = max(last_s, view.began_s)
     return None
 
 

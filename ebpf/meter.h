@@ -383,12 +383,15 @@ __noinline int farm_follow_data(const struct metered *m, struct farm_traffic *tr
 	}
 	if (next.state == FARM_IDLE) {
 		// After a long wait, as of a long poll, the next one may be as long on a healthy node.
-		int is_long = waited_us >= (key.state == FARM_IDLE ? FARM_PAUSE_US : FARM_WATCHED_US);
+		int is_long = waited_us >= FARM_WATCHED_US;
+		int is_unasked = key.state != FARM_WAITS_ANSWER && waited_us >= FARM_PAUSE_US;
 
 		is_answer = key.state != FARM_IDLE && (key.state != FARM_DOUBTFUL || !is_long || status);
-		if (is_long || (is_answer && status == HTTP_SWITCHING_PROTOCOLS))
+		if (is_long || is_unasked || (is_answer && status == HTTP_SWITCHING_PROTOCOLS))
 			next.state = FARM_STREAMING;
 		next.since_us = now_us;
+	} else if (next.state == FARM_DOUBTFUL && waited_us >= FARM_PAUSE_US) {
+		next.state = FARM_STREAMING; // tickets and control frames come at once, so this is a heartbeat
 	}
 	if (next.word != key.word)
 		store_key(slot, next);

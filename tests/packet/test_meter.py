@@ -240,6 +240,10 @@ def test_an_interim_status_is_no_answer(node):
     assert node.count("answers", "statuses", "errors") == (1, 1, 1)
 
 
+def record(kind, size):
+    return bytes([kind, 3, 3]) + (size - 5).to_bytes(2) + b"\1" * (size - 5)
+
+
 def heartbeat(client, server):
     say(client, server, REQUEST)
     say(server, client, b"welcome to a protocol that is not HTTP")
@@ -250,6 +254,16 @@ def heartbeat(client, server):
 def upgrade(client, server):
     say(client, server, REQUEST)
     say(server, client, b"HTTP/1.1 101 Switching Protocols\r\n\r\n")
+
+
+def heartbeat_after_what_may_be_a_ticket(client, server):
+    say(client, server, record(22, 517))
+    say(server, client, record(22, 821))
+    say(client, server, record(20, 80))
+    say(client, server, record(23, 300))
+    say(server, client, record(23, 271))
+    time.sleep(PAUSE_S)
+    say(server, client, record(23, 24))
 
 
 def one_way_message(client, server):
@@ -263,7 +277,9 @@ def long_poll(client, server):
     say(server, client, PAGE)
 
 
-@pytest.mark.parametrize("begin", [heartbeat, upgrade, one_way_message, long_poll])
+@pytest.mark.parametrize(
+    "begin", [heartbeat, heartbeat_after_what_may_be_a_ticket, upgrade, one_way_message, long_poll]
+)
 def test_a_connection_whose_ends_do_not_take_turns_is_never_late(node, begin):
     client, server = node.pair()
     begin(client, server)
@@ -405,9 +421,6 @@ def test_tls_handshakes_and_tickets_are_no_answers(node, pem, newest, tickets, i
 
 
 def test_a_request_between_two_tickets_is_not_answered_by_the_second(node):
-    def record(kind, size):
-        return bytes([kind, 3, 3]) + (size - 5).to_bytes(2) + b"\1" * (size - 5)
-
     client, server = node.pair()
     say(client, server, record(22, 517))
     say(server, client, record(22, 821))

@@ -22,7 +22,7 @@ from farmd.config.module.values import MoveConnections
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.client_sockets import ClientSocket, ClientSockets
 from farmd.daemon.policy.health import shared_groups
-from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.meter import TrafficMeter
 from farmd.host import systemd
@@ -113,9 +113,7 @@ class KeptConnections(Controller):
             self._tell_of_resets(group)
             del self._departures[group]
         if not reasons:
-            # The filter may get the view's bitmaps only after the view's start.
-            is_settled = report.started and report.at_ns - report.view_since_ns > 1e9
-            return StepResult(again_s=UNTIL_WOKEN if is_settled else _STEP_S)
+            return StepResult()
         now_s = asyncio.get_running_loop().time()
         for group, reason in reasons.items():
             departure = self._departures.setdefault(group, _Departure())
