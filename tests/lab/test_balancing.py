@@ -58,15 +58,13 @@ def test_nothing_moves_when_all_nodes_are_slow(site):
 
 
 @pytest.mark.parametrize("pattern", [PLAIN, TLS_KEEP_ALIVE], ids=["plain", "tls"])
-def test_one_client_that_provokes_errors_moves_nothing(site, pattern):
+def test_one_client_among_others_that_provokes_errors_moves_nothing(site, pattern):
     """All of its requests are on one connection, and so on one node, where they outnumber the others."""
     provoking = replace(pattern, path=BROKEN_PAGE, requests=600, pause_s=0.005, idle_s=0, timeout_s=30)
-    with (
-        nothing_moves(site.farm),
-        site.crowd(90, pattern) as crowd,
-        Crowd(site.visitors_namespace, 200, provoking, sources=CROWD_ADDRESSES[:1], count=600) as client,
-    ):
-        errors = client.all_views()
+    with nothing_moves(site.farm), site.crowd(90, pattern) as crowd:
+        crowd.next_views(270)
+        with Crowd(site.visitors_namespace, 200, provoking, sources=CROWD_ADDRESSES[:1], count=600) as client:
+            errors = client.all_views()
         views = crowd.next_views(180)
 
     assert {(view.status, view.text) for view in errors} == {(500, errors[0].text)}
@@ -108,7 +106,14 @@ def test_a_bad_node_loses_its_share_says_why_and_gets_it_back(site, fault, patte
         farm.wait("its share is back", lambda: farm.has_full_share(node, group), seconds=PATIENCE_S)
         farm.wait("its problem is gone", lambda: codes.isdisjoint(farm.problems(node)))
         assert node in {view.text for view in crowd.next_views(RATE) if view.is_served}
-        assert held.tally().whole
+        tally = held.tally()
+
+    # Only a node that fails its clients resets connections, and it tells of each.
+    told = sum(reset["count"] for reset in data_of_events(farm, node, "connections.reset", before))
+    assert (tally.lost_except(node), tally.strays) == (0, 0)
+    assert tally.lost <= told
+    if fault is not PoolFault.SLOW and not pattern.is_tls:
+        assert tally.lost > 0
 
     assert group in {one["group"] for one in data_of_events(farm, node, "share.adjusted", before)}
 
