@@ -177,17 +177,16 @@ def _clear(state: ShareState, own: NodeReport) -> ShareState:
     if not state.is_failing or state.symptom is None or own.at_s - state.failed_s < _TRIAL_S:
         return state
     votes = own.tallies[state.symptom][Window.SECONDS]
-    return replace(state, is_cleared=True) if votes.total and votes.fraction < 0.5 else state
+    # A few clients may have asked only for what has never failed. With the whole share, no more will come.
+    are_enough = votes.total >= (1 if state.percent == FULL else PROOF.clients)
+    return replace(state, is_cleared=True) if are_enough and votes.fraction < 0.5 else state
 
 
 def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool) -> Evidence | None:
     """Return what speaks against the node at this moment."""
     full = [peer.tallies for peer in peers if peer.percent == FULL]
     certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
-    evidence = find_evidence(own.tallies, full, certainty)
-    if evidence and has_sessions and not evidence.criterion.is_failure:
-        # Slowness moves no sessions. But on a node that is surely slow, the first very late clients are no chance.
-        evidence = find_evidence(own.tallies, full, RELAPSE, only_failures=True)
+    evidence = find_evidence(own.tallies, full, certainty, only_failures=has_sessions)
     if evidence and evidence.criterion.is_failure:
         return evidence
     if state.is_failing and state.evidence and (relapse := find_relapse(own.tallies, full, state.evidence.criterion)):
@@ -234,7 +233,8 @@ def _confirm(
 
 def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[NodeReport], least: int) -> ShareState:
     # A node that is out needs its hold-down to return, which is too long for peers whose queues grow.
-    may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5 and not _suffer(state, peers, _STRAIN)
+    is_needed = any(_suffer(state, [peer], _STRAIN) for peer in peers)
+    may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5 and not is_needed
     percent = max(min(evidence.criterion.percent, _below(state.percent)), least, 0 if may_eject else STEPS[1])
     is_settled = state.is_rising or now_s - state.moved_s >= _SETTLE_S or state.percent > evidence.criterion.percent
     if state.evidence is None:

@@ -64,7 +64,7 @@ def test_errors_that_follow_their_client_end_the_moves(seed, has_sessions):
     site.run(70)
     assert site.percents == [100] * 3
     assert len({node for _, node, _ in site.moves}) == 1
-    assert site.moves[-1][0] < 10
+    assert site.moves[-1][0] - site.moves[0][0] < 10
     assert not site.is_healthy
 
     site.broken_for = ()
