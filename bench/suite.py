@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 40 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 45 minutes on two cores."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def propose(tmp_path):
 
         data = {"text": 'services = ["nginx"]\n', "notes": []}
         nodes = SimpleNamespace(call_all=call_all)
-        asyncio.run(plan._propose_shared(data, proposed, "nginx", replace(farms.config(tmp_path), **config), nodes))
+        asyncio.run(plan._propose_shared(data, proposed, (), "nginx", replace(farms.config(tmp_path), **config), nodes))
         return tables(data["text"]).get("shared", [])
 
     return run
