@@ -66,7 +66,9 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
         uses = f"{unit} passes requests to {backend}"
         if not (needs_site or backend in php) or await systemd.properties(backend, "Transient") == "yes":
             # It may be Docker's daemon, or have data of its own.
-            proposal.notes.append(f"{uses}. If farmd should run that on every node, add it to `services`")
+            proposal.notes.append(
+                f"{uses}. If farmd should run that on every node, add it to `services` with `farmctl module edit`"
+            )
         elif needs_site and unit not in taken and len(config.nodes) > 1:
             # Where its code is missing, its failed start would stop the web server too.
             proposal.notes.append(f"{uses}. To have farmd run that, add the module again after `farmctl sync`")

@@ -33,7 +33,8 @@ NODE_FAILS_CLIENTS = error(
 )
 NODE_UNTRIED = NODE_FAILS_CLIENTS.variant(
     text="{server} has given no good answer in {group} since it failed: {cause}",
-    remedy="Read the application's error log. It has its share again, and its next clients will tell",
+    remedy="It has its share again, and its next clients will tell. Those with a kept connection stay on the other "
+    "nodes. If you have repaired it, `systemctl restart farmd` there ends the trial without disturbing clients",
 )
 NODE_LONG_UNTRIED = NODE_UNTRIED.variant(severity=Severity.WARNING)
 
