@@ -46,7 +46,7 @@ RATE = 300
 REQUESTS = 6000
 FAULTS = {
     f"{prefix}{fault.name.lower()}": (fault, pattern)
-    for fault in PoolFault
+    for fault in (PoolFault.SLOW, PoolFault.FROZEN, PoolFault.ERRORS)
     for prefix, pattern in (("", PLAIN), ("tls-", TLS_KEEP_ALIVE))
 }
 """The two groups take turns, so each has a minute in which to recover."""

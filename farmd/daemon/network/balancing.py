@@ -106,7 +106,8 @@ class LoadBalancing(Controller):
         self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
         if kind == TRAFFIC_WANTED:
             self._is_asked = True
-            if not self._is_busy:
+            # Two nodes that both ask would wake each other without end.
+            if not self._is_busy and not self._is_alert():
                 self.wake()
         if kind == ModuleEventType.SHARE and data.get("serves"):
             self._restarted |= {group.index for group in self._config.groups if group.name == data["module"]}
@@ -187,7 +188,7 @@ class LoadBalancing(Controller):
             new = news.get(group, NO_NEWS)
             balancer.observe(now_s, new.symptoms, new.requests)
             self._requests += max((votes.total for votes in new.requests.values()), default=0)
-        is_alert = any(one.is_alert for one in self._groups.values())
+        is_alert = self._is_alert()
         is_calm = self._is_busy and not is_alert and not self._is_asked
         pause_s = CALM_S if is_calm else _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1)
         if now_s - self._exchanged_s > pause_s:
@@ -211,6 +212,9 @@ class LoadBalancing(Controller):
             if percent < FULL and symptom is not None:
                 sentences.append(f"{node.name} takes {percent} % of its weight, because its clients {symptom.text}")
         return sentences
+
+    def _is_alert(self) -> bool:
+        return any(balancer.is_alert for balancer in self._groups.values())
 
     async def _compare(self, now_s: float, view: View, *, is_alert: bool) -> None:
         """Report and decide, in the groups that have clients or something to give back."""

@@ -104,6 +104,11 @@ async def test_a_node_whose_clients_fare_well_reports_once_a_second_unless_a_pee
     assert await sent(2, Outcomes(good=clients)) == [False]
     assert await sent(2, Outcomes(bad=clients)) == [True, True]
 
+    shell.wake = Mock()
+    shell._is_busy = False
+    shell.on_event(balancing.TRAFFIC_WANTED, {})
+    assert not shell.wake.called  # Its reply would ask the peer again.
+
 
 def test_reports_count_only_under_the_same_configuration_and_format():
     reports = {
