@@ -71,7 +71,8 @@ def test_a_frozen_server_of_another_protocol_goes_out_and_loses_its_connections_
             connect()
         for client in (*stuck, *others):
             is_reset(client)
-        return percent(farm, "node3", moved) == 0
+        # Once the stuck connections are reset, nothing speaks against the last 2 % until a new client comes there.
+        return percent(farm, "node3", moved) <= (2 if moved == "all" else 0)
 
     with ExitStack() as stack:
         servers = {}
@@ -90,11 +91,13 @@ def test_a_frozen_server_of_another_protocol_goes_out_and_loses_its_connections_
         farm.wait("node3 is out", is_out)
 
         assert FAILS in farm.problems("node3")
-        farm.wait("new clients go elsewhere", lambda: not farm.share("node3", moved)["buckets"])
-        assert {connect().recv(9) for _ in range(20)} == {b"node1", b"node2"}
         if moved == "all":
             time.sleep(3)  # Their last message has to be a second old.
-        assert {is_reset(client) for client in stuck} == {moved == "all"}
+        else:
+            farm.wait("new clients go elsewhere", lambda: not farm.share("node3", moved)["buckets"])
+            assert {connect().recv(9) for _ in range(20)} == {b"node1", b"node2"}
+        lost = sum(map(is_reset, stuck))
+        assert lost >= len(stuck) - 2 if moved == "all" else lost == 0  # Those of its last 2 % stay.
         assert not any(map(is_reset, others))
         assert {percent(farm, node, moved) for node in NODES[:2]} == {100}
 

@@ -58,8 +58,8 @@ class ClientSampler:
         self._scanned_s = -inf
         self._scan_cost_s = 0.0
         self._unscanned: set[int] = set()
-        self._unread: dict[int, int] = {}
-        """The groups in which something has waited for the application at the last look, with the stuck buckets."""
+        self._unread: set[int] = set()
+        """The groups in which something has waited for the application at the last look."""
         self._totals: dict[int, RuleTraffic] = {}
         self.sessions_s = dict.fromkeys(self._balanced, -inf)
         """When a rule that promises sessions has last had clients, by group."""
@@ -92,7 +92,9 @@ class ClientSampler:
         if active:
             self._active_s = now_s
         logged = self._take_logged(now_s)
-        unread = self._take_unread(now_s, active)
+        # An application that answers is not frozen, and a busy one has many sockets to list.
+        answering = {group for group, sample in samples.items() if sample.by_result.good}
+        unread = self._take_unread(now_s, active - answering)
         traffic = self._take_traffic(meter, now_s, active)
         news = {}
         for group in samples.keys() | logged.keys() | unread.keys() | active:
@@ -153,7 +155,7 @@ class ClientSampler:
             return {}
         self._scanning = None
         is_due = now_s - self._scanned_s >= max(_SCAN_S, _SCAN_REST * self._scan_cost_s)
-        if is_due and (groups := self._unscanned | self._unread.keys()):
+        if is_due and (groups := self._unscanned | self._unread):
             self._scanned_s = now_s
             self._unscanned = set()
             self._scanning = asyncio.get_running_loop().run_in_executor(None, self._scan, groups)
@@ -169,8 +171,8 @@ class ClientSampler:
                     stuck[socket.rule.group] |= (socket.activity.received_ms >= _UNREAD_MS) << socket.bucket
             for group in groups:
                 # A protocol without answers has no good outcomes, so the lowest bucket votes for the empty queues.
-                are_read = 0 if group in stuck else self._unread.get(group, 0) | 1
-                found[group] = Outcomes(are_read, stuck.get(group, 0))
-            self._unread = dict(stuck)
+                # Those that were stuck do not: farmd may have reset their connections.
+                found[group] = Outcomes(int(group not in stuck), stuck.get(group, 0))
+            self._unread = set(stuck)
         self._scan_cost_s = thread_time() - began_s
         return found
