@@ -35,6 +35,17 @@ class Severity(StrEnum):
     """A command was not carried out."""
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class Subject:
+    """What a finding is about. With the code it identifies the finding; the text never does."""
+
+    nodes: tuple[str, ...] = ()
+    services: tuple[str, ...] = ()
+    """Without any, it concerns all that its nodes do."""
+    resource: str = ""
+    """Such as a path, a port or an address."""
+
+
 @dataclass(frozen=True, slots=True)
 class FindingKind:
     """An entry of the catalogue. `about`, `text` and `remedy` are templates: see `farmd.findings.template`."""

@@ -20,7 +20,7 @@ from farmd.config.farm.values import ApplicationsConfig, ClusterConfig, FarmConf
 from tests import diagrams
 from tests.unit.sources import NODES, PACKAGE, ROOT, TREES, dotted_name
 
-COMMON = {"model", "base", "config", "findings", "traffic"}
+COMMON = {"model", "base", "config", "findings", "diagnosis", "traffic"}
 """What every other package may import."""
 _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
@@ -37,6 +37,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "base": {"model"},
     "traffic": {"model"},
     "findings": {"model", "base", "balancing", "traffic"},
+    "diagnosis": {"model", "base", "findings", "balancing", "traffic"},
     "config": {"model", "base", "findings"},
     "compat": set(),  # Each file is in the layer of whoever imports it: see `_layer_imports`.
     "client": COMMON,
