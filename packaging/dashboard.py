@@ -60,7 +60,8 @@ def text() -> str:
         ("Deployments", "blue", "Deployment ({{kind}})", "farm_deployments_total{@}"),
     ):
         labels = "farm, node" if "{{node}}" in title else "farm, kind"
-        expression = _expanded(f"max by ({labels}) (changes({counter}[1m])) > 0")
+        # Over days, Grafana takes larger steps than it is told. A fixed range would miss what lies between them.
+        expression = _expanded(f"max by ({labels}) (changes({counter}[@])) > 0")
         note = dashboard.AnnotationQuery().name(name).datasource(_SOURCE).icon_color(colour).expr(expression)
         board.annotation(note.step("30s").title_format(title).tag_keys("farm"))
     ids = count(1)
@@ -71,7 +72,11 @@ def text() -> str:
         for panel in panels:
             row.with_panel(panel.id(next(ids)).datasource(_SOURCE))
         board.with_row(row)
-    return JSONEncoder(sort_keys=True, indent=1).encode(board.build()) + "\n"
+    built = board.build()
+    for made in built.panels:
+        if made.type_val == "table":
+            made.options.footer = None  # The SDK always adds one, and Grafana's current schema has none.
+    return JSONEncoder(sort_keys=True, indent=1).encode(built) + "\n"
 
 
 def _open_panels() -> list[stat.Panel | table.Panel | timeseries.Panel | statetimeline.Panel]:

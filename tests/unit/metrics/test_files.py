@@ -4,6 +4,7 @@
 import json
 import re
 import runpy
+import subprocess
 
 import pytest
 
@@ -53,3 +54,28 @@ def test_each_alert_has_a_runbook():
     pages = re.findall(r"/user/farmd/(.+)\.html", ALERTS)
     assert len(pages) == ALERTS.count("- alert: ")
     assert {page for page in pages if not (ROOT / f"docs/{page}.md").exists()} == {"{{ $labels.runbook }}"}
+
+
+def test_a_failure_between_two_steps_of_a_week_is_annotated(tmp_path):
+    """Grafana asks for at most one point a pixel, so over seven days its step is about 5 min."""
+    query = json.loads(DASHBOARD)["annotations"]["list"][0]["expr"]
+    query = re.sub(r"\$(job|farm)", ".*", query).replace("$__rate_interval", "315s")
+    series = [
+        {
+            "series": f'farm_membership_changes_total{{job="j",farm="f{number}",reason="failure"}}',
+            "values": f"0x{31 + 3 * number} 1x90",
+        }
+        for number in range(10)
+    ]
+    expected = [{"labels": "{}", "value": len(series)}]
+    test = {"expr": f"count(max_over_time(({query})[15m:5m]))", "eval_time": "15m", "exp_samples": expected}
+    file = tmp_path / "test.yml"
+    file.write_text(json.dumps({"tests": [{"interval": "10s", "input_series": series, "promql_expr_test": [test]}]}))
+
+    done = subprocess.run(["promtool", "test", "rules", file], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_table_has_no_footer():
+    """Grafana's current schema has no such option."""
+    assert ["footer" in panel["options"] for panel in PANELS if panel["type"] == "table"] == [False]
