@@ -25,6 +25,7 @@ from farmd.console.views.charts import numbers
 from farmd.console.views.comparison import comparison
 from farmd.console.views.editor import validation_errors
 from farmd.console.views.replicas import pair
+from farmd.console.views.shared_paths import path_facts
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
 from farmd.findings.catalogue.console import (
@@ -127,7 +128,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
         "traffic": traffic.by_node(seen, one, await poller.history(visit, seen, traffic.SPARK_S)),
         **await _chart(poller, visit, seen, wanted, nodes, stories, name),
         "pair": None if replicas is None else servicepage.halves(seen, one, replicas),
-        "data": [] if replicas is None else servicepage.data_facts(seen, one, replicas),
+        "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, one, replicas),
         "rules": rules,
         "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),
@@ -180,7 +181,7 @@ async def _chart(
     history = NodeHistory(SPANS_S[span])
     if measure in traffic.MEASURES:
         known = await poller.history(visit, seen, SPANS_S[span], group)
-        history = traffic.chart_history(known.of(group), measure, SPANS_S[span])
+        history = traffic.chart_history(seen, known.of(group), measure, SPANS_S[span])
     else:
         points = _CHART_POINTS if len(seen.nodes) <= MOST_LINES else _CHART_POINTS // 3
         asked = urlencode({"seconds": SPANS_S[span], "points": points} | ({"group": group} if group else {}))

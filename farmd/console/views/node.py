@@ -19,10 +19,10 @@ from farmd.console.views.overview import (
     without_quorum,
 )
 from farmd.console.views.replicas import pairs
+from farmd.console.views.shared_paths import path_state
 from farmd.findings.verdict import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.model.sync import FIT_STATES
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
@@ -161,8 +161,7 @@ def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
     if said is None or member["role"] == Role.WITNESS:
         return found
     for path in (path for each in said.get("sync", ()) for path in each["paths"]):
-        version = say("nodepage.files_version", n=path["version"]) if path["version"] else say("nodepage.files_none")
-        found.append((path["path"], version if path["state"] in FIT_STATES else f"{version}, {path['state']}"))
+        found.append((path["path"], path_state(path)))
     for one in said["filter"]:
         found.append((say("nodepage.filter"), say("nodepage.filter_on", interface=one["interface"], mode=one["mode"])))
     lease = said["lease"]

@@ -13,6 +13,7 @@ from farmd.console.views.board import Service, ServiceKind, Slab, Statement, sla
 from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
+from farmd.console.views.shared_paths import files_statement
 from farmd.findings.service_table import NodeStanding
 from farmd.findings.serving import is_about_rule
 from farmd.findings.trials import drill_summary, failure_of
@@ -59,7 +60,7 @@ def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statemen
 
 def _data(seen: Seen, service: Service) -> Statement:
     if (replicas := pair(seen, service.name)) is None:
-        return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
+        return files_statement(seen)
     if (found := doubt(seen, replicas)) is not None:
         return found
     if replicas.in_sync:

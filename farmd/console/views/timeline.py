@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import count, groupby
 
@@ -27,6 +27,8 @@ class NodeHistory:
     span_s: int
     step_s: float = 1
     points: Sequence[Mapping[str, float]] = ()
+    unknown: Mapping[str, range] = field(default_factory=dict)
+    """By node, the ages in steps at which it still served, but whose numbers nobody has fetched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,15 @@ class ChartMark:
 
 
 @dataclass(frozen=True, slots=True)
+class ChartGap:
+    """A time for which a node's numbers are missing. `x` and `width` are in percent of the chart's width."""
+
+    x: float
+    width: float
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
 class TimeChart:
     """The right edge is now, and the left edge is the whole span ago."""
 
@@ -61,6 +72,7 @@ class TimeChart:
     ticks: tuple[ChartMark, ...]
     failovers: tuple[ChartMark, ...]
     numbers: ChartNumbers
+    gaps: tuple[ChartGap, ...]
 
 
 def chart(
@@ -104,6 +116,11 @@ def chart(
         (clock(ages_s[last - 1], "%H:%M:%S"), _greatest(points[max(last - width, 0) : last], names))
         for last in range(len(points), 0, -width)
     )
+    gaps = []
+    for node, ages in history.unknown.items():
+        start_s, end_s = min(ages.stop * history.step_s, history.span_s), ages.start * history.step_s
+        text = say("chart.gap", node=node, start=clock(start_s), end=clock(end_s))
+        gaps.append(ChartGap(x(start_s), round(x(end_s) - x(start_s), 2), text))
     return TimeChart(
         title,
         unit,
@@ -113,6 +130,7 @@ def chart(
         tuple(ChartMark(x(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
         tuple(failovers),
         ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
+        tuple(gaps),
     )
 
 

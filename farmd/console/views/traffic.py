@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from itertools import groupby, zip_longest
 
 from farmd.console.seen import Seen
@@ -13,6 +14,7 @@ from farmd.console.views.board import Service, services
 from farmd.console.views.overview import node_href
 from farmd.console.views.timeline import NodeHistory
 from farmd.findings.service_table import NodeStanding
+from farmd.model.nodes import SILENT
 from farmd.traffic.history import POINTS, STEPS_S, ClusterHistory, TrafficPoint, TrafficSeries, sum_of_series
 from farmd.traffic.rates import TrafficRates, count_text, percent_text, time_text
 
@@ -43,7 +45,7 @@ def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
     lines = []
     for service in services(seen):
         if (row := seen.rows.get(service.name)) and row.traffic:
-            whole = sum_of_series(history.of(service.name).values())
+            whole = _whole(seen, history.of(service.name))
             tones = _tones(row.traffic, is_slow=any(one.state is NodeStanding.SLOW for one in row.nodes))
             lines.append(TrafficLine(service.title, service.href, _figures(row.traffic), tones, _spark(whole, [whole])))
     return lines
@@ -60,18 +62,39 @@ def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[Traff
         tones = _tones(one.traffic, is_slow=one.state is NodeStanding.SLOW)
         spark = _spark(series.get(one.node, ()), list(series.values()))
         lines.append(TrafficLine(one.node, node_href(one.node), shares | _figures(one.traffic), tones, spark))
-    whole = sum_of_series(series.values())
+    whole = _whole(seen, series)
     tones = _tones(row.traffic, is_slow=False)
     return [*lines, TrafficLine(say("traffic.all"), "", _figures(row.traffic), tones, _spark(whole, [whole]))]
 
 
-def chart_history(series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
+def chart_history(seen: Seen, series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
     """Return one of `MEASURES` for a chart."""
     points = []
     for moment in zip_longest(*(one[::-1] for one in series.values())):
         values = {node: MEASURES[measure](point) for node, point in zip(series, moment, strict=True) if point}
         points.append({node: round(one, 1 if one < 10 else None) for node, one in values.items() if one is not None})
-    return NodeHistory(span_s, span_s / POINTS, points[::-1])
+    return NodeHistory(span_s, span_s / POINTS, points[::-1], _unknown_ages(seen, series, span_s / POINTS))
+
+
+def _unknown_ages(seen: Seen, series: Mapping[str, TrafficSeries], step_s: float) -> dict[str, range]:
+    """Find the steps between each node's last answer and its end. A node takes its history with it when it dies."""
+    unknown = {}
+    for node, points in series.items():
+        missed = next((age for age, point in enumerate(reversed(points)) if point), len(points))
+        member, silent_s = seen.member(node), 0.0
+        if member and member["state"] in SILENT and member["since"]:
+            silent_s = (datetime.fromisoformat(seen.at) - datetime.fromisoformat(member["since"])).total_seconds()
+        ages = range(max(0, int(silent_s // step_s)), missed)
+        if len(ages) > 1:
+            unknown[node] = ages
+    return unknown
+
+
+def _whole(seen: Seen, series: Mapping[str, TrafficSeries]) -> TrafficSeries:
+    """Add the nodes' series up. The sum has a gap where a node's part of it is unknown."""
+    unknown = set().union(*_unknown_ages(seen, series, STEPS_S[0]).values())
+    newest_first = sum_of_series(series.values())[::-1]
+    return [None if age in unknown else point for age, point in enumerate(newest_first)][::-1]
 
 
 def _figures(rates: TrafficRates | None) -> dict[str, str]:

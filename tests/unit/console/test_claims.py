@@ -85,7 +85,7 @@ def test_only_a_strict_mirror_has_every_write(
 
 def test_the_standby_of_a_light_module_has_none_of_its_data(read: Read) -> None:
     page = read("/modules/report-job")
-    assert answers(page)[1] == "farmd does not replicate its data"
+    assert answers(page)[1] == "Each node has its own files"
     assert "every write" not in page
 
 
