@@ -25,17 +25,13 @@ from farmd.findings.template import outline
 _WIDEST = 100
 
 
-def _topic_names(incomplete: str) -> list[str]:
-    return [name for name in topics(manual()) if name.startswith(incomplete)]
-
-
 @verb()
 def help(  # noqa: A001 - the command's name
     session: Session,
     context: typer.Context,
     words: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[COMMAND|CODE|TOPIC]", autocompletion=_topic_names, show_default=False),
+        typer.Argument(metavar="[COMMAND|CODE|TOPIC]", show_default=False),
     ] = None,
 ) -> None:
     """Explain a command, a problem's code or a topic.

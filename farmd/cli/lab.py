@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError
-from farmd.cli.options import family
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import AttachMode, Delivery, Profile
@@ -189,7 +188,7 @@ def status(session: Session, name: NameOption = "lab") -> None:
     session.emit("LabStatus", _status_data(seen), shown)
 
 
-@verb(name="exec", context_settings={"allow_interspersed_args": False})
+@verb(context_settings={"allow_interspersed_args": False})
 def execute(
     session: Session,
     host: HostArgument,
@@ -344,9 +343,3 @@ def _status_data(seen: LabStatus) -> dict[str, Any]:
         for one in seen.hosts
     ]
     return {"name": seen.plan.name, "hosts": hosts, "cuts": [list(pair) for pair in seen.cuts]}
-
-
-lab = family(
-    "A whole farm on this machine, in network namespaces. Needs root.",
-    *(up, down, status, kill, stop, freeze, thaw, start, cut, split, heal, execute, power, link_down, link_up),
-)

@@ -4,17 +4,19 @@
 from __future__ import annotations
 
 import subprocess
+import time
 from typing import Annotated
 
 import typer
 
-from farmd.cli.module.commands import module_names, output
-from farmd.cli.output import ReaderGone
+from farmd.base.terminal import printable
+from farmd.cli.output import ReaderGone, note, say, say_json
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
 from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
 
 _LINES = 200
+_FOLLOW_S = 0.5
 _UNITS = ("farmd*", "farm-*")
 _SIGPIPE = -13
 
@@ -22,23 +24,27 @@ _SIGPIPE = -13
 @verb(any_node=True)
 def logs(
     session: Session,
-    module: Annotated[
-        str | None, typer.Argument(metavar="[MODULE]", autocompletion=module_names, help="A module's name")
-    ] = None,
+    module: Annotated[str | None, typer.Argument(metavar="[MODULE]", help="A module's name")] = None,
     follow: Annotated[bool, typer.Option("-f", "--follow", help="Go on and show new lines")] = False,
+    lines: Annotated[
+        int | None,
+        typer.Option(
+            "-n", "--lines", metavar="N", min=1, help=f"The last N lines  [default: {_LINES}; of a module, all]"
+        ),
+    ] = None,
 ) -> None:
     """Show farmd's log, or the output of a module's scripts.
 
-    Without MODULE: the last 200 lines that farmd's services wrote to this node's journal. That works while farmd is
+    Without MODULE: what farmd's services wrote to this node's journal. That works while farmd is
     down. With MODULE: what its last script wrote, and the programs which that script started.
     `farmctl events` shows what farmd decided.
     """
     if module is not None:
-        output(session, module, follow)
+        _print_output(session, module, follow, lines)
         return
     if session.node is not None:
         raise JOURNAL_IS_LOCAL.error(node=session.node)
-    command = ["journalctl", "--no-pager", f"--lines={_LINES}", *(f"--unit={unit}" for unit in _UNITS)]
+    command = ["journalctl", "--no-pager", f"--lines={lines or _LINES}", *(f"--unit={unit}" for unit in _UNITS)]
     command += ["--follow"] * follow + ["--output=json"] * session.json
     try:
         status = subprocess.run(command, check=False).returncode
@@ -48,3 +54,30 @@ def logs(
         raise ReaderGone
     if status:
         raise JOURNALCTL_FAILED.error(status=status)
+
+
+def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:
+    """Print what a module's last script wrote, and with `follow` what the next ones write."""
+    client = session.client()
+    answer = client.module_output(module)
+    if session.json and not follow:
+        say_json(answer.raw)
+        return
+    shown = ""
+    while True:
+        data = answer.data
+        if data["run"] != shown:
+            note(f"--- {data['run']}")
+            shown = data["run"]
+        if data["text"]:
+            written = printable(data["text"]).rstrip("\n").split("\n")
+            say("\n".join(written[-lines:] if lines else written))
+        if not follow:
+            return
+        lines = None
+        following = next((run for run in data["runs"] if run > shown), "")
+        if data["text"] or not following:
+            time.sleep(_FOLLOW_S)
+            answer = client.module_output(module, shown, data["end"])
+        else:
+            answer = client.module_output(module, following, 0)

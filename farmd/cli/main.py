@@ -13,31 +13,22 @@ from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
 
+from farmd import __version__
 from farmd.base.errors import FarmError
+from farmd.cli.command_table import place_of
 from farmd.cli.errors import ExitCode, exit_code, print_error, print_error_json
-from farmd.cli.output import ReaderGone
+from farmd.cli.output import ReaderGone, say
+from farmd.cli.overview import overview
 from farmd.cli.session import ALL, Session, on_all
 
-_EVERYDAY = {
-    "status": ("report.status", "status"),
-    "module list": ("report.status", "list_modules"),
-    "module status": ("report.status", "list_modules"),
-    "story": ("report.story", "story"),
-    "events": ("report.events", "events"),
-}
-"""Commands that people and their scripts run all day, each with its module in this package and its function."""
+_EVERYDAY = ("status", "why", "events", "story", "module list", "module status")
+"""Commands that people and their scripts run all day."""
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run farmctl with `arguments` (without the program's name) and return its exit code."""
     try:
-        code: int = ExitCode.OK
-        if command := everyday(arguments):
-            command()
-        else:
-            from farmd.cli.command_line import carry_out
-
-            code = carry_out(arguments)
+        code = _carry_out(arguments)
         sys.stdout.flush()
     except FarmError as error:
         print_error(error)
@@ -54,10 +45,29 @@ def run(arguments: Sequence[str]) -> int:
     return code
 
 
+def _carry_out(arguments: Sequence[str]) -> int:
+    """Answer without Typer where that is possible: importing it takes longer than these answers."""
+    if request := os.environ.get("_FARMCTL_COMPLETE"):
+        from farmd.cli.completion import complete, typed_words
+
+        if (code := complete(request)) is not None:
+            return code
+        arguments = typed_words()
+    elif list(arguments) in ([], ["-h"], ["--help"], ["help"], ["--version"]):
+        say(f"farmctl {__version__}" if "--version" in arguments else overview())
+        return ExitCode.OK
+    elif command := everyday(arguments):
+        command()
+        return ExitCode.OK
+    from farmd.cli.command_line import carry_out
+
+    return carry_out(arguments)
+
+
 def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
     """The command in `arguments`, if it is an everyday one with global options and switches only.
 
-    Running such a command takes less time than importing Typer. None: Typer must parse `arguments`.
+    None: Typer must parse `arguments`.
     """
     session = Session.from_environment()
     words: list[str] = []
@@ -77,9 +87,10 @@ def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
             switches.add(word[2:])
         else:
             words.append(word)
-    if (place := _EVERYDAY.get(" ".join(words))) is None:
+    if " ".join(words) not in _EVERYDAY:
         return None
-    function = getattr(import_module(f"farmd.cli.{place[0]}"), place[1])
+    module, name = place_of(" ".join(words))
+    function = getattr(import_module(module), name)
     defaults = function.__defaults__ or ()
     names = function.__code__.co_varnames[: function.__code__.co_argcount][-len(defaults) :]
     if not switches <= {name for name, default in zip(names, defaults, strict=False) if default is False}:

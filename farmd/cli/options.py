@@ -12,13 +12,11 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.cli.output import note, say
+from farmd.cli.output import note
 from farmd.cli.session import ALL, VERBS, Session, on_all
 from farmd.cli.waiting import Waiting
 from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
 from farmd.model.rules import Affinity
-
-_COMPLETION_TIMEOUT_S = 0.2
 
 # readable=False: Typer would report an unreadable socket as a usage error. The client raises NotPermitted instead.
 SocketOption = Annotated[
@@ -59,8 +57,8 @@ CheckTimeoutOption = Annotated[
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
-def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
-    """Add a verb to `app`, with the global options beside its own.
+def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) -> None:
+    """Add a verb to `app`, with the global options beside its own. `listing`: its name and the like, for Typer.
 
     A parameter of the function (such as `timeout`) replaces the global option of that name. Everyday verbs name `typer`
     in their annotations without importing it, so this function supplies that name.
@@ -70,7 +68,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None]) -> None:
     if waiting := Waiting.of(own):
         own = [waiting.offered(parameter) for parameter in own]
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
-    settings = {"name": function.__name__.replace("_", "-"), **VERBS[function]}
+    settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
     in_turn = settings.pop("in_turn", False)
     if waiting:
@@ -162,33 +160,7 @@ def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
     return Affinity.CLIENT_IP if has_sessions else Affinity.CLIENT_IP_PORT
 
 
-def _node_names(incomplete: str) -> list[str]:
-    """Names of the farm's members, for the shell's completion: quick, and empty when farmd does not answer."""
-    from farmd.base.errors import FarmError
-    from farmd.client import Client
-
-    try:
-        members = Client(Session.from_environment().socket, _COMPLETION_TIMEOUT_S).status().data["members"]
-    except FarmError:
-        return []
-    return [member["name"] for member in members if member["name"].startswith(incomplete)]
-
-
-def family(about: str, *verbs: Callable[..., None]) -> typer.Typer:
-    """A command with verbs of its own, in the order of its help. Without a verb it prints its help."""
-    app = typer.Typer(help=about, rich_markup_mode=None)
-
-    @app.callback(invoke_without_command=True)
-    def alone(context: typer.Context) -> None:
-        if context.invoked_subcommand is None:
-            say(context.get_help())
-
-    for function in verbs:
-        add_verb(app, function)
-    return app
-
-
-NodeArgument = Annotated[str, typer.Argument(metavar="NODE", autocompletion=_node_names, help="A node's name")]
+NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A node's name")]
 
 _CONTEXT = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 _COMMON = [

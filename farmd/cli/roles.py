@@ -17,9 +17,7 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.usage import FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
 from farmd.operations.pairs import primary_of
 
-NameArgument = Annotated[
-    str, typer.Argument(metavar="NAME", autocompletion=modules.module_names, help="A module, or a standalone mirror")
-]
+NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="A module, or a standalone mirror")]
 
 
 @verb(any_node=True, one_node=True)

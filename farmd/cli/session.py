@@ -72,6 +72,12 @@ class Session(Clients):
         wait_for_start(self.socket)
         return Clients.client(self)
 
+    def names(self) -> list[str]:
+        """The names of the cluster's nodes and modules, and of this node's mirrors."""
+        status = self.client().status().data
+        things = (*status["members"], *status.get("modules", ()), *status.get("mirrors", ()))
+        return list(dict.fromkeys([*(thing["name"] for thing in things), *status.get("pairs", ())]))
+
     def follow(self, steps: Steps[T], *, stream: bool = False) -> T:
         """Carry an operation out, and print its progress. `stream`: --json prints several answers, one a line."""
 
@@ -103,6 +109,11 @@ class Session(Clients):
         self.emit("Operation", {"accepted": True, "text": text}, text, node)
 
 
+def amended(answer: Answer[T], **data: Any) -> Answer[T]:
+    """A copy of `answer` whose JSON has these keys in its data, too."""
+    return replace(answer, raw={**answer.raw, "data": {**answer.raw["data"], **data}})
+
+
 @cache
 def wait_for_start(socket: Path) -> None:
     """Wait for the socket of a farmd that systemd has just started: `systemctl start` returns seconds earlier.
@@ -122,7 +133,7 @@ def _is_unit_active() -> bool:
 
 
 def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
-    """Mark a function as a verb. Its first parameter is a Session. The setting `name` overrides the function's name.
+    """Mark a function as a verb. Its first parameter is a Session. `command_table` names and lists it.
 
     `any_node`: the verb takes `--node`. Verbs without it need files or rights of this server.
     `one_node`: it refuses `--node all`. `in_turn`: it carries `--node all` out itself.

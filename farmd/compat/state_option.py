@@ -33,12 +33,12 @@ def with_state(verb: Any) -> Callable[..., None]:
     """The same verb with the hidden option `--state`."""
 
     @wraps(verb)
-    def run(session: Session, state: Path | None, **arguments: Any) -> None:
+    def run(session: Session, *words: Any, state: Path | None = None, **arguments: Any) -> None:
         if state is None or _has_farmd(state.resolve()):
-            verb(session, **arguments)
+            verb(session, *words, **arguments)
             return
         with _farmd_for(state.resolve()) as socket:
-            verb(session.override(socket), **arguments)
+            verb(session.override(socket), *words, **arguments)
 
     own = inspect.signature(verb, eval_str=True).parameters.values()
     option = inspect.Parameter("state", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_OPTION)

@@ -337,9 +337,7 @@ def test_every_public_function_has_a_caller_in_the_product() -> None:
 
 
 def test_the_product_uses_every_class_and_constant_that_it_has() -> None:
-    from farmd.cli.command_table import TASKS
-
-    used = _used_in_the_product() | {place.partition(":")[2] for places in TASKS.values() for place in places.values()}
+    used = _used_in_the_product()
     unused = [
         f"{_shown(path)}:{node.lineno} {name}"
         for path in PACKAGE

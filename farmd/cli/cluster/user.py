@@ -9,7 +9,6 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.cli.options import family
 from farmd.cli.output import note, say, say_json, table
 from farmd.cli.session import Session, verb
 from farmd.model.callers import AccessRole
@@ -27,7 +26,7 @@ StdinOption = Annotated[bool, typer.Option("--password-stdin", help="Read the pa
 _MOST_BYTES = 4096
 
 
-@verb(any_node=True, name="list")
+@verb(any_node=True)
 def list_users(session: Session) -> None:
     """List people and programs with their roles."""
     answer = session.client().users()
@@ -114,6 +113,3 @@ def _with_password(session: Session, name: str, from_stdin: bool, **settings: An
         say_json(answer.raw if typed else answer.raw | {"data": answer.data | {"password": made}})
     else:
         say(f"{name} may log in" + ("" if typed else f", with the password {made}"))
-
-
-user = family("Who may use the console and the API from the network.", list_users, add, password, role, token, remove)

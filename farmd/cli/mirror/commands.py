@@ -19,7 +19,7 @@ from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
 from farmd.cli.mirror.directories import directories_of
 from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
-from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, family, promotion
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, promotion
 from farmd.cli.output import note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.compat.state_option import with_state
@@ -98,6 +98,7 @@ def keygen(
     session.emit("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
 
 
+@with_state
 @verb()
 def create(
     session: Session,
@@ -152,6 +153,7 @@ def create(
     session.show(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
 
 
+@with_state
 @verb()
 def start(session: Session, name: MirrorArgument) -> None:
     """Run this node's part of the mirror from now on.
@@ -191,6 +193,7 @@ def cover(
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
+@with_state
 @verb()
 def remove(
     session: Session,
@@ -205,6 +208,7 @@ def remove(
     _command(session, name, "remove", {"force": True} if force else {})
 
 
+@with_state
 @verb()
 def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False) -> None:
     """Stop this node's part of the mirror.
@@ -216,6 +220,7 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     _command(session, name, "stop", {"force": force})
 
 
+@with_state
 @verb()
 def status(
     session: Session,
@@ -253,6 +258,7 @@ def status(
         raise MIRRORS_NOT_READY.error(mirrors=affected)
 
 
+@with_state
 @verb()
 def promote(
     session: Session,
@@ -281,12 +287,14 @@ def _warn_of_dead_mounts() -> None:
         warn([f"these programs still hold files of a mount that has ended: {found}. {step}"])
 
 
+@with_state
 @verb()
 def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
     _command(session, name, "demote", {"force": force})
 
 
+@with_state
 @verb(any_node=True)
 def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """On the primary: make the other node primary instead.
@@ -300,6 +308,7 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
         raise MIRROR_SWITCHOVER_TIMED_OUT.error(mirror=name, cause=client.mirror(name).data.get("trouble", ""))
 
 
+@with_state
 @verb(any_node=True)
 def resync(
     session: Session,
@@ -374,6 +383,7 @@ def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: f
         _clear_progress(session)
 
 
+@with_state
 @verb(any_node=True)
 def verify(
     session: Session,
@@ -398,6 +408,7 @@ def verify(
         )
 
 
+@with_state
 @verb()
 def diff(session: Session, name: MirrorArgument) -> None:
     """Name the files that differ; estimate the time of a resync."""
@@ -457,10 +468,3 @@ def _progress(session: Session, data: dict[str, Any]) -> None:
 def _clear_progress(session: Session) -> None:
     if not session.json and sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K")
-
-
-mirror = family(
-    "Directories replicated between two nodes. Needs root.",
-    *(keygen, with_state(create), with_state(start), cover, with_state(stop), with_state(remove)),
-    *map(with_state, [status, promote, demote, swap, resync, verify, diff]),
-)

@@ -9,11 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError, NotFound
-from farmd.base.terminal import printable
-from farmd.cli.module.authoring import convert, edit, new, package, undo
-from farmd.cli.module.change import change
-from farmd.cli.module.install import PROMOTION_S, add, check, remove
-from farmd.cli.module_text import modules_table
+from farmd.cli.module.install import PROMOTION_S
 from farmd.cli.options import (
     AcceptOption,
     CheckTimeoutOption,
@@ -22,11 +18,9 @@ from farmd.cli.options import (
     WithinOption,
     YesOption,
     ask_before_first,
-    family,
     promotion,
 )
-from farmd.cli.output import local_clock, note, say, say_json, table
-from farmd.cli.report.status import list_modules
+from farmd.cli.output import note
 from farmd.cli.session import ALL, Session, verb
 from farmd.config.module.values import BootPolicy
 from farmd.findings.catalogue.operations import (
@@ -51,40 +45,14 @@ if TYPE_CHECKING:
     from farmd.client import Client
     from farmd.model.answers import ModuleData
 
-_FOLLOW_S = 0.5
 _QUIET_S = 2.0
 """Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
-_LOG_EVENTS = 1000
 
 
-def module_names(incomplete: str) -> list[str]:
-    """Names of this node's modules, for the shell's completion."""
-    try:
-        modules = Session.from_environment().client().modules().data["modules"]
-    except FarmError:
-        return []
-    return [one["name"] for one in modules if one["name"].startswith(incomplete)]
-
-
-ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", autocompletion=module_names, help="A module's name")]
-FollowOption = Annotated[bool, typer.Option("-f", "--follow", help="Go on, and show the next scripts too")]
+ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
 WaitOption = Annotated[
     float, typer.Option("--wait", metavar="SECONDS", min=0, help="Wait at most this long; 0: return at once")
 ]
-
-
-@verb(any_node=True)
-def show(session: Session, module: ModuleArgument) -> None:
-    """Show one module with its checks."""
-    answer = session.client().module(module)
-    data, style = answer.data, session.style
-    lines = [modules_table([data], answer.generated_at, style)]
-    lines += [f"  {name:<9} {', '.join(data[name])}" for name in ("services", "vips") if data[name]]
-    if data["checks"]:
-        rows = [(printable(one["resource"]), one["state"], printable(one["text"])) for one in data["checks"]]
-        colours = {"up": "green", "down": "red", "init": "yellow"}
-        lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=colours)]
-    session.show(answer, "\n".join(lines))
 
 
 @verb(any_node=True)
@@ -97,14 +65,21 @@ def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> No
 
 
 @verb(any_node=True)
-def stop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+def stop(
+    session: Session,
+    module: ModuleArgument,
+    wait: WaitOption = 60,
+    force: Annotated[
+        bool, typer.Option("--force", help="End its scripts and processes at once, as in a crash")
+    ] = False,
+) -> None:
     """Stop a module on this node. New clients go to the other nodes first. It stays stopped.
 
     Open connections end: to let them finish, run `farmctl drain` before. On the last node, this stops the service.
     In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
     """
     before = session.client().module(module).data
-    _command(session, module, "stop", "STOP", wait)
+    _command(session, module, "forcestop" if force else "stop", "STOP", wait)
     if before["state"] == "PRIM" and (peer := before.get("peer")):
         note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
 
@@ -116,12 +91,20 @@ def restart(
     wait: WaitOption = START_S,
     within: WithinOption = DRAIN_S,
     force: LastNodeOption = False,
+    full: Annotated[bool, typer.Option("--full", help="Before the start, wait for all that the module needs")] = False,
 ) -> None:
     """Stop and start a module's application on this node. In mode farm new clients go to other nodes first.
 
     With --node all it goes node by node, and stops at the first failure. --wait is then for each node.
     """
-    _restart(session, module, "restart", RollPace(wait, within, force))
+    order, pace = "stopstart" if full else "restart", RollPace(wait, within, force)
+    if session.node != ALL:
+        _command(session, module, order, "Ready", wait)
+    elif wait:
+        session.follow(restart_in_turn(session, module, pace, order))
+    else:
+        answer = session.on(None).client().restart_in_turn(module, stopstart=full, force=force, within_seconds=within)
+        session.show(answer, answer.data["text"])
 
 
 @verb(any_node=True, in_turn=True)
@@ -132,22 +115,8 @@ def stopstart(
     within: WithinOption = DRAIN_S,
     force: LastNodeOption = False,
 ) -> None:
-    """Stop a module on this node, then start it again.
-
-    Unlike after `restart`, the module first waits for everything that it needs before a start.
-    """
-    _restart(session, module, "stopstart", RollPace(wait, within, force))
-
-
-def _restart(session: Session, module: str, verb_: str, pace: RollPace) -> None:
-    if session.node != ALL:
-        _command(session, module, verb_, "Ready", pace.check_s)
-    elif pace.check_s:
-        session.follow(restart_in_turn(session, module, pace, verb_))
-    else:
-        wanted = {"stopstart": verb_ == "stopstart", "force": pace.force, "within_seconds": int(pace.drain_s)}
-        answer = session.on(None).client().restart_in_turn(module, **wanted)
-        session.show(answer, answer.data["text"])
+    """Stop a module on this node, wait for all that it needs, and start it again."""
+    restart(session, module, wait, within, force, full=True)
 
 
 @verb()
@@ -390,96 +359,7 @@ def _command(
 
 
 @verb(any_node=True)
-def status(
-    session: Session,
-    module: Annotated[
-        str | None, typer.Argument(metavar="[MODULE]", autocompletion=module_names, help="A module's name")
-    ] = None,
-) -> None:
-    """Show this node's modules, or one with its checks."""
-    if module is None:
-        list_modules(session)
-    else:
-        show(session, module)
-
-
-@verb(any_node=True)
 def state(session: Session, module: ModuleArgument) -> None:
     """Print a module's state on this node, such as `UP (Ready)`."""
     answer = session.client().module(module)
     session.show(answer, f"{answer.data['state']} ({answer.data['readiness']})")
-
-
-@verb(any_node=True)
-def why(session: Session, module: ModuleArgument) -> None:
-    """Show why farmd stopped, restarted or moved a module here. The newest decision is the last."""
-    answer = session.client().module(module)
-    lines = []
-    for one in answer.data["decisions"]:
-        values = ", ".join(f"{name} = {value}" for name, value in one["resources"].items())
-        lines.append(f"{local_clock(one['at'], '%Y-%m-%d %H:%M:%S')}  {one['action']}: {one['cause']}")
-        if one["rule"]:
-            lines.append(f"                     rule {one['rule']}{f', because {values}' if values else ''}")
-    if answer.data["trouble"]:
-        lines.append(f"{module} {answer.data['trouble']}")
-    if answer.data["waits_for"]:
-        lines.append(f"{module} waits: {answer.data['waits_for']}")
-    nothing = f"this server's events have no decision about {module}: see `farmctl story`"
-    session.show(answer, printable("\n".join(lines)) or nothing)
-
-
-@verb(any_node=True)
-def output(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
-    """Show what the module's last script wrote on this node.
-
-    This includes the output of the programs that the script started.
-    """
-    client = session.client()
-    answer = client.module_output(module)
-    if session.json and not follow:
-        say_json(answer.raw)
-        return
-    shown = ""
-    while True:
-        data = answer.data
-        if data["run"] != shown:
-            note(f"--- {data['run']}")
-            shown = data["run"]
-        if data["text"]:
-            say(printable(data["text"]).rstrip("\n"))
-        if not follow:
-            return
-        following = next((run for run in data["runs"] if run > shown), "")
-        if data["text"] or not following:
-            time.sleep(_FOLLOW_S)
-            answer = client.module_output(module, shown, data["end"])
-        else:
-            answer = client.module_output(module, following, 0)
-
-
-@verb(any_node=True, hidden=True)
-def logs(session: Session, module: ModuleArgument, follow: FollowOption = False) -> None:
-    """Another name for `farmctl module output`."""
-    output(session, module, follow)
-
-
-@verb(any_node=True)
-def log(
-    session: Session,
-    module: ModuleArgument,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=_LOG_EVENTS, help="At most N lines")] = 100,
-) -> None:
-    """Show what happened to a module on this node, newest last."""
-    answer = session.client().events(-_LOG_EVENTS, _LOG_EVENTS)
-    found = [event for event in answer.data["events"] if event["data"].get("module") == module][-limit:]
-    lines = [f"{local_clock(event['at'])}  {printable(event['text'])}" for event in found]
-    session.emit("EventList", {"events": found}, "\n".join(lines) or f"nothing has happened to {module} lately")
-
-
-module = family(
-    "Applications that farmd starts, watches and restarts.",
-    *(show, start, stop, restart, roll, stopstart, forcestop, pause, resume, boot, swap, prim),
-    *(state, waitstate, why, log, output, logs),
-    *(add, new, edit, change, undo, check, convert, package, remove),
-    list_modules,
-)

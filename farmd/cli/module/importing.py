@@ -19,7 +19,7 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.module.install import ConfigOption, TerminalOperator
-from farmd.cli.options import agree, family
+from farmd.cli.options import agree
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 
@@ -91,7 +91,7 @@ def keepalived(
     session.emit("KeepalivedImport", report, _explained(imported, output))
 
 
-@verb(name="take-over")
+@verb()
 def take_over(
     session: Session,
     folder: FolderArgument = _OUTPUT,
@@ -253,6 +253,3 @@ def _explained(imported: Imported, output: Path) -> str:
 
 def _short(text: str) -> str:
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."
-
-
-import_ = family("Move from keepalived: translate its files, then take its VIPs over.", keepalived, take_over, rehearse)

@@ -5,12 +5,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
+from farmd.base.terminal import printable
+from farmd.cli.durations import parse_seconds
 from farmd.cli.output import age, local_clock, note, say, say_json, table
-from farmd.cli.session import Session, verb
+from farmd.cli.session import Session, amended, verb
 from farmd.operations.progress import is_restarting, retry
 
 if TYPE_CHECKING:
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
 _LONG_POLL_S = 30.0
 _PAGE = 1000
 _RETRY_S = 1.0
+_SUBJECT_KEYS = ("module", "mirror", "member", "node")
 _FEW = 10
 """How many past events `--follow` begins with."""
 
@@ -29,13 +33,21 @@ _FEW = 10
 @verb(any_node=True)
 def events(
     session: Session,
+    name: Annotated[
+        str | None, typer.Argument(metavar="[NAME]", help="Only those of this module, mirror or node")
+    ] = None,
     follow: Annotated[bool, typer.Option("-f", "--follow", help="Go on and show events as they happen")] = False,
     after: Annotated[
         int | None, typer.Option("--after", metavar="ID", min=0, help="Only events after this id, oldest first")
     ] = None,
+    since: Annotated[
+        float | None,
+        typer.Option("--since", metavar="DURATION", parser=parse_seconds, help="Only recent ones, such as 90s or 2h"),
+    ] = None,
     limit: Annotated[
         int | None,
         typer.Option(
+            "-n",
             "--limit",
             metavar="N",
             min=1,
@@ -46,32 +58,35 @@ def events(
 ) -> None:
     """Show what happened, as this node saw it, newest last.
 
-    Each event has an id. Ids grow, even when farmd or the server is restarted.
+    Each event has an id. Ids grow, even when farmd or the node is restarted. NAME is looked for in 1,000 events.
     """
-    client = session.client()
+    client, count = session.client(), limit or (_FEW if follow else 100)
+    fetched = _PAGE if name or (follow and after is not None) else count
+    answer = client.events(-fetched if after is None else after, fetched)
+    page: Sequence[EventData] = answer.data["events"]
+    shown = _about(name, page)
+    if since is not None:
+        start = datetime.fromisoformat(answer.generated_at).timestamp() - since
+        shown = [event for event in shown if datetime.fromisoformat(event["at"]).timestamp() >= start]
+    if after is None:
+        shown = shown[-count:]
     if follow:
-        count = limit or _FEW
-        _follow(session, client, -count if after is None else after)
-        return
-    count = limit or 100
-    answer = client.events(-count if after is None else after, count)
-    rows = [
-        (str(e["id"]), f"{age(e['at'], answer.generated_at)} ago", e["type"], _text_with_author(e))
-        for e in answer.data["events"]
-    ]
-    session.show(answer, table(("ID", "WHEN", "TYPE", "TEXT"), rows, right=("ID",)))
+        while True:
+            _print(session, shown)
+            after = page[-1]["id"] if page else after or 0
+            page = _next(client, after)
+            shown = _about(name, page)
+    shown, now = shown[:count], answer.generated_at
+    rows = [(str(event["id"]), f"{age(event['at'], now)} ago", event["type"], _text(event)) for event in shown]
+    session.show(amended(answer, events=shown), table(("ID", "WHEN", "TYPE", "TEXT"), rows, right=("ID",)))
 
 
-def _follow(session: Session, client: Client, after: int) -> None:
-    """Print events forever. If farmd restarts, say so on stderr, and go on after the last printed event."""
-    page: Sequence[EventData] = client.events(after, _PAGE).data["events"]
-    while True:
-        _print(session, page)
-        after = page[-1]["id"] if page else max(after, 0)
-        page = _next(client, after)
+def _about(name: str | None, page: Sequence[EventData]) -> list[EventData]:
+    return [event for event in page if name is None or name in map(event["data"].get, _SUBJECT_KEYS)]
 
 
 def _next(client: Client, after: int) -> Sequence[EventData]:
+    """Wait for further events. If farmd restarts, say so on stderr, and go on."""
     ask = partial(client.events, after, _PAGE, _LONG_POLL_S)
     try:
         return ask().data["events"]
@@ -85,9 +100,9 @@ def _print(session: Session, page: Sequence[EventData]) -> None:
         if session.json:
             say_json(event, stream=True)
         else:
-            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_text_with_author(event)}")
+            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_text(event)}")
 
 
-def _text_with_author(event: EventData) -> str:
+def _text(event: EventData) -> str:
     by = event["data"].get("by")
-    return f"{event['text']} (by {by})" if by else event["text"]
+    return printable(f"{event['text']} (by {by})" if by else event["text"])

@@ -39,12 +39,12 @@ class Endpoint:
 
 _EXAMPLES = """\b
 Examples:
-  farmctl explain 203.0.113.7                                     who serves this client?
-  farmctl explain 203.0.113.7:51514 192.0.2.10:443/tcp            ... this very connection?
-  farmctl explain 203.0.113.7 192.0.2.10 --packet echo            who answers its ping?
-  farmctl explain 203.0.113.7:5353 192.0.2.10:53/udp --id 4711    a datagram, by "packet-id"
-  farmctl explain 203.0.113.7:5353 192.0.2.10:53/udp --packet later-fragment
-  farmctl explain 203.0.113.7:51514 192.0.2.10:443 --packet icmp-error
+  farmctl debug explain 203.0.113.7                                     who serves this client?
+  farmctl debug explain 203.0.113.7:51514 192.0.2.10:443/tcp            ... this very connection?
+  farmctl debug explain 203.0.113.7 192.0.2.10 --packet echo            who answers its ping?
+  farmctl debug explain 203.0.113.7:5353 192.0.2.10:53/udp --id 4711    a datagram, by "packet-id"
+  farmctl debug explain 203.0.113.7:5353 192.0.2.10:53/udp --packet later-fragment
+  farmctl debug explain 203.0.113.7:51514 192.0.2.10:443 --packet icmp-error
 
 \b
 Packets:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl status`: shows whether the farm is healthy, and what is wrong. Also `farmctl module list`."""
+"""`farmctl status`: shows whether the farm is healthy, and what is wrong."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from farmd.base.phrases import counted, duration, some_of
 from farmd.base.terminal import printable
 from farmd.cli.module_text import MODULE_HEADS, READINESS_COLOURS, module_cells, modules_table
 from farmd.cli.output import Style, age, note, say, table
+from farmd.cli.report.details import modules
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.findings.causes import root_causes
@@ -69,6 +70,10 @@ def spell_out_watch(arguments: Sequence[str]) -> Iterator[str]:
 @verb(any_node=True)
 def status(
     session: Session,
+    name: Annotated[str | None, typer.Argument(metavar="[NAME]", help="A module, mirror, node or shared path")] = None,
+    verbose: Annotated[
+        bool, typer.Option("--verbose", "-v", help="Also view, lease, filter, rules and shared paths")
+    ] = False,
     watch: Annotated[
         float | None,
         typer.Option("--watch", metavar="[SECONDS]", min=0.1, help="Show it again every SECONDS, by default 2"),
@@ -99,6 +104,9 @@ def status(
     All nodes are asked, so each shows the same verdict and problems. --json has only what this node says, but its keys
     `healthy`, `unhealthy_because` and `verdicts` are those of the cluster.
     """
+    if name is not None:
+        modules(session, name)
+        return
     if watch is not None:
         _watch(session, watch)
     try:
@@ -112,15 +120,6 @@ def status(
         waited = duration(wait_duration) if wait else ""
         subject = f"farm {answer.data['farm']}" if answer.data["farm"] else answer.node
         raise CLUSTER_UNHEALTHY.error(subject=subject, waited=waited, cause=health.text, remedy=health.remedy)
-
-
-@verb(any_node=True, name="list")
-def list_modules(session: Session) -> None:
-    """Show the modules on this node, and what is wrong."""
-    answer = session.client().modules()
-    modules = answer.data["modules"]
-    shown = modules_table(modules, answer.generated_at, session.style)
-    session.show(answer, shown if modules else "This node has no modules. `farmctl module add` shows ready ones.")
 
 
 def _modules(answer: Answer[FarmStatus], said: Said, style: Style) -> str:

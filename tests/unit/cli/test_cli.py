@@ -101,7 +101,7 @@ def test_the_list_of_verbs_has_whole_sentences(ctl, family, monkeypatch):
     [
         (
             ["drian"],
-            "farmctl: no such command 'drian'. Did you mean 'drain', 'undrain', 'drill'? See `farmctl --help`.",
+            "farmctl: no such command 'drian'. Did you mean `farmctl drain`? See `farmctl --help`.",
         ),
         (["drain"], "farmctl drain: missing argument 'NODE'. See `farmctl drain --help`."),
         (["status", "--wrong"], "farmctl status: no such option: --wrong"),
@@ -275,9 +275,13 @@ def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, mon
             run([])
         return capsys.readouterr().out.split()
 
-    monkeypatch.setattr("farmd.cli.options._COMPLETION_TIMEOUT_S", 30)
+    monkeypatch.setattr("farmd.cli.completion._TIMEOUT_S", 30)
     assert complete("dra") == ["drain"]
     assert complete("drain", "node") == ["node1", "node2", "node3"]
+    assert complete("node", "re") == ["remove", "replace", "reload"]
+    assert complete("remove", "node") == complete("status", "--node", "n") == ["node1", "node2", "node3"]
+    assert complete("module", "add", "ng") == ["nginx"]
+    assert complete("node", "leave", "--wi") == ["--within"]
     assert complete("drain", "node", socket=tmp_path / "none") == []
 
 
@@ -425,7 +429,14 @@ class ClusterOfTwo(Client):
 
     def _call(self, method: str, target: str, kind: str, *_: Any, **__: Any) -> Answer[Any]:
         happened = [
-            {"id": n, "at": "2026-08-01T12:00:00Z", "text": "is healthy", "data": {"module": "web"}} for n in (1, 2)
+            {
+                "id": n,
+                "at": "2026-08-01T12:00:00Z",
+                "type": "module.ready",
+                "text": "is healthy",
+                "data": {"module": "web"},
+            }
+            for n in (1, 2)
         ]
         data = {
             "FarmStatus": {"members": [member(1), member(2, "left")], "problems": []},

@@ -14,7 +14,8 @@ import typer
 from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
 from farmd.cli.command_line import build
-from farmd.cli.command_table import EXAMPLES, OLD_NAMES, TASKS
+from farmd.cli.command_table import ALIASES, EVERY_DAY, TASKS
+from farmd.cli.command_table import COMMANDS as LISTED
 from farmd.cli.errors import ExitCode, print_error
 from farmd.cli.main import run
 from farmd.cli.output import Style
@@ -65,17 +66,18 @@ def test_the_overview_names_every_command_on_one_screen(ctl, pages, words):
     assert lines[3].split()[0] == "status"
     assert "..." not in "".join(lines[1:])
     shown = set(re.findall(r"[\w-]+", text))
-    assert {name for names in TASKS.values() for name in names} <= shown
-    assert not shown & set(OLD_NAMES)
+    top_level = {path.split()[0] for path in LISTED}
+    assert top_level == {*EVERY_DAY, *(name for names in TASKS.values() for name in names)} <= shown
+    assert len(top_level) <= 30
+    assert not shown & set(ALIASES)
 
 
-def test_each_command_is_listed_with_an_example_or_is_an_old_name():
-    assert {path for path, one in COMMANDS.items() if not one.hidden} == set(EXAMPLES), "see cli/command_table.py"
-    assert set(OLD_NAMES.values()) <= set(EXAMPLES)
-    assert all(COMMANDS[old].hidden for old in OLD_NAMES)
+def test_the_help_hides_exactly_the_aliases():
+    assert {path for path, command in COMMANDS.items() if command.hidden} == set(ALIASES)
+    assert {alias.shown.split(" --")[0] for alias in ALIASES.values()} <= set(LISTED)
 
 
-@pytest.mark.parametrize("path", EXAMPLES)
+@pytest.mark.parametrize("path", LISTED)
 def test_every_example_parses(path):
     examples = re.findall(rf"^  farmctl {path}\b(.*?)(?:   .*)?$", COMMANDS[path].epilog, re.MULTILINE)
     assert examples

@@ -11,7 +11,9 @@ import pytest
 
 from farmd.base.errors import PeerError
 from farmd.cli.errors import ExitCode
-from farmd.cli.module.commands import output, pause, show, start, swap
+from farmd.cli.logs import logs as output
+from farmd.cli.module.commands import pause, start, swap
+from farmd.cli.report.details import modules as show
 from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.findings.catalogue.operations import (
@@ -121,11 +123,6 @@ def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(mon
     nodes_say(monkeypatch, [PRIM, SECOND, WAITS | {"fails": True}], [SECOND, GAVE_UP])
     with raises_kind(SWITCHOVER_DID_NOT_START, me="node1", is_back=False):
         swap(SESSION, "db")
-
-
-def test_a_drill_has_one_command(ctl):
-    assert "rehearse a failover" in ctl("drill", "--help").out
-    ctl("module", "drill", "--help", code=ExitCode.USAGE)
 
 
 def test_an_interrupted_drill_says_that_it_goes_on(ctl, monkeypatch):

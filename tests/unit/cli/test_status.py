@@ -14,9 +14,9 @@ import pytest
 from farmd.base.errors import DaemonUnreachable, KernelError
 from farmd.base.phrases import duration
 from farmd.cli.main import run
-from farmd.cli.module.commands import why
 from farmd.cli.output import Style, age, table
 from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch
+from farmd.cli.report.why import decisions as why
 from farmd.client import Answer, Client
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
 from farmd.findings.catalogue.tools import NO_NODES_TO_ASK

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl why`: the stories of failovers, and farmd's decisions about a module."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
+
+from farmd.base.errors import NotFound, Refused
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.cli.output import age, local_clock, table
+from farmd.cli.session import Session, amended, verb
+
+if TYPE_CHECKING:
+    import typer
+
+    from farmd.model.answers import ModuleData
+    from farmd.model.storydata import StoryData
+
+_NOTHING = "nothing has failed over"
+
+
+@verb(any_node=True)
+def why(
+    session: Session,
+    name: Annotated[
+        str | None, typer.Argument(metavar="[NAME|ID|last]", help="A module, a node, or a story's id")
+    ] = None,
+) -> None:
+    """Say why a node was lost, or a module moved or restarted.
+
+    Each failover has a story. Without an argument this lists them. With a story's ID, or `last`, it also shows what
+    each node did meanwhile, in milliseconds. With a NAME it lists the stories of that node or module, and why farmd
+    stopped or restarted the module on this node.
+    """
+    client = session.client()
+    answer = client.stories()
+    stories = answer.data["stories"]
+    if name not in (None, "last"):
+        stories = [told for told in stories if name in (told["about"], *told["nodes"])]
+    rows = [(told["id"], f"{age(told['at'], answer.generated_at)} ago", told["text"]) for told in stories]
+    listing = table(("ID", "WHEN", "WHY"), rows) if rows else ""
+    if name not in (None, "last"):
+        with suppress(NotFound, Refused):  # It is no module of this node.
+            module = client.module(name)
+            session.show(module, "\n\n".join(filter(None, (listing, _decided(module.data)))) or _NOTHING)
+            return
+    if name == "last" and stories:
+        _print_story(session, stories[-1]["id"])
+    elif name in (None, "last") or stories or name in session.names():
+        session.show(amended(answer, stories=stories), listing or _NOTHING)
+    else:
+        _print_story(session, name)
+
+
+@verb(any_node=True)
+def story(session: Session, which: Annotated[str | None, typer.Argument(metavar="[ID|last|test]")] = None) -> None:
+    """Say why something failed over, or send a test message."""
+    if which == "test":
+        notify(session)
+    elif which in (None, "last"):
+        why(session, which)
+    else:
+        _print_story(session, which)
+
+
+@verb(any_node=True)
+def decisions(session: Session, module: str) -> None:
+    """Show why farmd stopped, restarted or moved a module on this node."""
+    answer = session.client().module(module)
+    session.show(answer, _decided(answer.data) or _NOTHING)
+
+
+@verb(any_node=True)
+def notify(session: Session) -> None:
+    """Send a test message to the recipients of [notify] in farm.toml."""
+    answer = session.client().test_story()
+    session.show(answer, answer.data["text"])
+
+
+def _decided(module: ModuleData) -> str:
+    """farmd's decisions about a module on one node, newest last, and what the module waits for now."""
+    lines = []
+    for decision in module["decisions"]:
+        values = ", ".join(f"{name} = {value}" for name, value in decision["resources"].items())
+        lines.append(f"{local_clock(decision['at'], '%Y-%m-%d %H:%M:%S')}  {decision['action']}: {decision['cause']}")
+        if decision["rule"]:
+            lines.append(f"{'':21}rule {decision['rule']}{f', because {values}' if values else ''}")
+    if module["trouble"]:
+        lines.append(f"{module['name']} {module['trouble']}")
+    if module["waits_for"]:
+        lines.append(f"{module['name']} waits: {module['waits_for']}")
+    return printable("\n".join(lines))
+
+
+def _print_story(session: Session, story_id: str) -> None:
+    answer = session.client().story(story_id)
+    session.show(answer, render(answer.data))
+
+
+def render(told: StoryData) -> str:
+    """A story as text: the sentence, then the timeline."""
+    lines = [told["text"], "", f"{told['at']}, times in milliseconds from there"]
+    rows = [(str(row["at_ms"]), row["who"], row["what"]) for row in told["rows"]]
+    lines.append(table(("MS", "WHO", "WHAT"), rows, right=("MS",)))
+    if told["budget"]:
+        lines += ["", table(("MS", "WHERE THE TIME WENT"), [(str(b["ms"]), b["what"]) for b in told["budget"]])]
+    if told["silent"]:
+        lines += ["", f"{listed(told['silent'])} could not be asked. The story may change when a lost node is back."]
+    return "\n".join(lines)
