@@ -1,17 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Judges a node with a new release against the others, over the whole time of its trial. Pure."""
+"""Judges a node with a new release against the others, over the whole time of its trial. Pure.
+
+It counts clients, not requests: one client's requests fail together, but a hash has dealt the clients to the nodes.
+So if the release makes no difference, the failed clients are spread as by a draw, and Fisher's exact test applies.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from math import exp, lgamma
 
-from farmd.balancing.outliers import FEW_CLIENTS, PROOF, RELAPSE, find_evidence
-from farmd.balancing.tallies import Symptom, Votes, pooled, timeless
+from farmd.balancing.outliers import FEW_CLIENTS, PROOF, RELAPSE, Evidence, find_evidence
+from farmd.balancing.tallies import ERRORS, Symptom, Votes, pooled, timeless
 from farmd.model.rolling import CanaryData
 from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import Outcomes
 
-_ERRORS = (Symptom.ERROR, Symptom.LOGGED_ERROR)
+_CHANCE = 1e-4
+"""For one look. A trial looks twice a second, and all its looks together fail about one good release in a thousand."""
 
 
 class TrialClients:
@@ -25,7 +31,7 @@ class TrialClients:
     def add(self, symptoms: Mapping[Symptom, Outcomes]) -> None:
         """Take in one sample. A quick answer makes up for a cold cache, but a good page not for a broken one."""
         for symptom, outcomes in symptoms.items():
-            forgiven = 0 if symptom in _ERRORS else outcomes.good
+            forgiven = 0 if symptom in ERRORS else outcomes.good
             self._bad[symptom] = self._bad[symptom] & ~forgiven | outcomes.bad
             self._seen[symptom] |= outcomes.good | outcomes.bad
 
@@ -37,14 +43,23 @@ class TrialClients:
 def judge_canary(own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, list[Votes]]]) -> CanaryData:
     """Compare the canary's votes with those of all peers together. Both are by group."""
     found = CanaryData(clients=0, is_conclusive=False, failure="", slowness="")
+    own_errors, other_errors = Votes(), Votes()
     for group, votes in own.items():
         theirs = pooled(peer[group] for peer in peers if group in peer)
         found["clients"] += _clients(votes)
         found["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(theirs) >= FEW_CLIENTS
-        if evidence := find_evidence(timeless(votes), [timeless(theirs)], RELAPSE, only_failures=True):
-            found["failure"] = evidence.text
+        if unlikely := [symptom for symptom in ERRORS if _is_no_chance(votes[symptom], theirs[symptom])]:
+            found["failure"] = _comparison(unlikely[0], votes[unlikely[0]], theirs[unlikely[0]])
+        # Hangs; and errors for most of a few clients, which need less proof.
+        elif evidence := find_evidence(timeless(votes), [timeless(theirs)], RELAPSE, only_failures=True):
+            found["failure"] = _text(evidence, theirs)
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], PROOF):
-            found["slowness"] = evidence.text
+            found["slowness"] = _text(evidence, theirs)
+        shown = _shown_errors(votes, theirs)
+        own_errors, other_errors = _sum(own_errors, votes[shown]), _sum(other_errors, theirs[shown])
+    found["own_failed"], found["own_judged"] = own_errors
+    found["others_failed"], found["others_judged"] = other_errors
+    found["summary"] = _summary(own_errors, other_errors, is_conclusive=found["is_conclusive"])
     return found
 
 
@@ -54,4 +69,52 @@ def without_statuses(trials: Mapping[str, TrialClients]) -> list[str]:
 
 
 def _clients(votes: Sequence[Votes]) -> int:
-    return max(one.total for one in votes)
+    return max(of_symptom.total for of_symptom in votes)
+
+
+def _is_no_chance(own: Votes, others: Votes) -> bool:
+    """Return whether a draw from all clients would hardly ever give the canary so many of the failed ones."""
+    if own.fraction <= others.fraction:
+        return False
+    both = _sum(own, others)
+    all_draws = _log_choices(both.total, own.total)
+    chance = 0.0
+    for bad in range(own.bad, min(both.bad, own.total) + 1):
+        chance += exp(_log_choices(both.bad, bad) + _log_choices(both.total - both.bad, own.total - bad) - all_draws)
+        if chance > _CHANCE:
+            return False
+    return True
+
+
+def _log_choices(total: int, chosen: int) -> float:
+    return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
+
+
+def _sum(first: Votes, second: Votes) -> Votes:
+    return Votes(first.bad + second.bad, first.total + second.total)
+
+
+def _shown_errors(own: Sequence[Votes], others: Sequence[Votes]) -> Symptom:
+    """Choose the kernel's count or the log's. Both see the errors of plain HTTP, so they do not add up."""
+    return max(ERRORS, key=lambda symptom: (own[symptom].bad, others[symptom].bad, own[symptom].total))
+
+
+def _summary(own: Votes, others: Votes, *, is_conclusive: bool) -> str:
+    numbers = _comparison(Symptom.ERROR, own, others)
+    if not is_conclusive:
+        return f"{numbers}: too little traffic to judge the release"
+    return f"{numbers}: that may be chance" if own.fraction > others.fraction else numbers
+
+
+def _text(evidence: Evidence, others: Sequence[Votes]) -> str:
+    symptom = evidence.criterion.symptom
+    return _comparison(symptom, evidence.votes, others[symptom])
+
+
+def _comparison(symptom: Symptom, own: Votes, others: Votes) -> str:
+    here = f"{own.bad} of its {own.total} client{'' if own.total == 1 else 's'}{_percent(own)}"
+    return f"{here} {symptom.text}, against {others.bad} of {others.total}{_percent(others)} on the other nodes"
+
+
+def _percent(votes: Votes) -> str:
+    return f" ({100 * votes.fraction:.{0 if votes.fraction >= 0.1 else 1}f} %)" if votes.fraction >= 0.001 else ""

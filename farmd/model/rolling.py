@@ -81,5 +81,13 @@ class CanaryData(TypedDict):
     """Both sides have had enough clients for a failure to show."""
     failure: str
     slowness: str
+    own_failed: NotRequired[int]
+    own_judged: NotRequired[int]
+    """So many clients got an error, of so many whose answers were judged. In an access log, a client is an address."""
+    others_failed: NotRequired[int]
+    others_judged: NotRequired[int]
+    """The same for all other nodes together."""
+    summary: NotRequired[str]
+    """These numbers for people, as the result of a trial that has passed. It follows the node's name."""
     without_statuses: NotRequired[list[str]]
     """The services of whose answers it has seen no HTTP statuses, so that error pages would not have shown."""

@@ -115,7 +115,7 @@ def test_a_canary_fails_for_a_broken_page_unless_the_others_have_it_too():
         clients.add({Symptom.ERROR: Outcomes(good=2**total - 1)})
         return {"web": clients.votes()}
 
-    assert "5 of its last 20 clients got errors" in judge_canary(votes(5, 20), [votes(0, 200)])["failure"]
+    assert "5 of its 20 clients (25 %) got errors" in judge_canary(votes(5, 20), [votes(0, 200)])["failure"]
     assert not judge_canary(votes(5, 20), [votes(40, 200)])["failure"]
     assert not judge_canary(votes(1, 20), [votes(0, 200)])["failure"]
     assert not judge_canary(votes(5, 20), [])["is_conclusive"]
