@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
 from farmd.base.clock import boot_ns
@@ -43,30 +43,59 @@ def _ask(node: SyncNode, peer: str) -> PeerVersions:
 
 
 def catch_up(node: SyncNode, answers: Mapping[str, PeerVersions]) -> None:
-    """Take each path that is behind to its newest version. If that fails, the cause is noted in the paths."""
-    sources: dict[str, str] = {}
+    """Take each path that is behind to its newest version, from the first peer that has a sound copy.
+
+    If that fails, the cause is noted in the paths.
+    """
+    holders: dict[str, list[str]] = {}
     for path, tree in node.trees.items():
         record = node.ledger[path]
         if record.newest > record.version:
-            holders = [name for name in sorted(answers) if answers[name].held.get(path) == record.newest]
-            if holders:
-                sources[path] = holders[0]
-            else:
+            holders[path] = [name for name in sorted(answers) if answers[name].held.get(path) == record.newest]
+            if not holders[path]:
                 tree.cause = f"no node that answers has it; it came from {record.newest.node}"
-    try:
-        if sources:
+    while sources := {path: names[0] for path, names in holders.items() if names}:
+        try:
             _fetch(node, sources)
+        except _BadSource as failure:
+            for path in failure.paths:
+                del holders[path][0]
+                if not holders[path]:
+                    node.trees[path].cause = failure.cause
+            continue
+        except FarmError as error:
+            for path in () if SYNC_BUSY.matches(error) else sources:
+                node.trees[path].cause = error.cause
+        return
+
+
+class _BadSource(Exception):
+    """A peer has not delivered these paths. Another one may."""
+
+    def __init__(self, paths: list[str], cause: str) -> None:
+        self.paths = paths
+        self.cause = cause
+
+
+@contextmanager
+def _asking_for(paths: list[str]) -> Iterator[None]:
+    try:
+        yield
     except FarmError as error:
-        for path in () if SYNC_BUSY.matches(error) else sources:
-            node.trees[path].cause = error.cause
+        if SYNC_BUSY.matches(error):
+            raise
+        raise _BadSource(paths, error.cause) from error
 
 
 def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
+    """Take all paths in one transaction: the settings in one may need the certificate in another."""
     with ExitStack() as stack:
         stack.enter_context(node.locked(SyncWork.CATCHING_UP, _LOCK_S))
-        channels = {peer: stack.enter_context(node.dial(peer)) for peer in sorted(set(sources.values()))}
-        for channel in channels.values():
-            channel.ask(calls.LockNode(SyncWork.SERVING))
+        channels = {}
+        for peer in sorted(set(sources.values())):
+            with _asking_for([path for path in sources if sources[path] == peer]):
+                channels[peer] = stack.enter_context(node.dial(peer))
+                channels[peer].ask(calls.LockNode(SyncWork.SERVING))
 
         def probe(step: str, **values: object) -> None:
             for channel in channels.values():  # It raises if the peer has died, and that ends the copy.
@@ -74,7 +103,10 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
 
         transaction = stack.enter_context(Transaction(node, probe))
         before = {path: node.ledger[path].version for path in sources}
-        histories = {path: _receive(node, transaction, node.trees[path], channels[sources[path]]) for path in sources}
+        histories = {}
+        for path, peer in sources.items():
+            with _asking_for([path]):
+                histories[path] = _receive(node, transaction, node.trees[path], channels[peer])
         transaction.prepare(may_overwrite=True, keeps_additions=True)
         for channel in channels.values():
             with suppress(FarmError):
