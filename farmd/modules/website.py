@@ -31,7 +31,7 @@ class SiteProposal:
     services: list[str] = field(default_factory=list)
     checks: list[dict[str, str]] = field(default_factory=list)
     reloads: list[str] = field(default_factory=list)
-    """Commands after which nothing serves old files of a site."""
+    """Commands that empty the caches of a site's files. A unit that runs from them is restarted without one."""
     roots: list[str] = field(default_factory=list)
     """The document roots to share beside `WEB_ROOT`."""
     access_logs: list[str] | None = None
@@ -59,8 +59,6 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
     taken = {one.removesuffix(".service") for module in config.modules for one in module.services}
     for backend in sorted(found.backends.keys() - {unit}):
         needs_site = found.backends[backend] and backend not in php
-        if needs_site:
-            await _add_reload(proposal, backend)
         if backend in taken:
             continue
         uses = f"{unit} passes requests to {backend}"
@@ -74,20 +72,9 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
             proposal.notes.append(f"{uses}. To have farmd run that, add the module again after `farmctl sync`")
         else:
             proposal.services.append(backend)
-    for one in (one for one in proposal.services if one in php):
-        step = "unless php-fpm.conf has a line such as `process_control_timeout = 10s`"
-        proposal.notes.append(f"each publication reloads {one}. Under load that can cut a request, {step}")
     await _prove_sites(proposal, found, planned, config)
     proposal.notes += _certificate_notes(found.outline.certificates, config)
     return proposal
-
-
-async def _add_reload(proposal: SiteProposal, unit: str) -> None:
-    if await systemd.properties(unit, "CanReload") == "yes":
-        proposal.reloads.append(f"systemctl try-reload-or-restart {shlex.quote(unit)}")
-    else:
-        step = "Give it an ExecReload and add the module again, or restart it in the `reload_command` of its site"
-        proposal.notes.append(f"{unit} cannot be reloaded, so it will run old code after a publication. {step}")
 
 
 async def _prove_sites(

@@ -70,9 +70,7 @@ def planned(tmp_path, monkeypatch):
         monkeypatch.setattr(systemd, "present", lambda: False)
         monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
         monkeypatch.setattr(systemd, "running", AsyncMock(return_value=["php-fpm"]))
-        monkeypatch.setattr(
-            systemd, "properties", AsyncMock(side_effect=lambda _, name: "yes" if name == "CanReload" else "no")
-        )
+        monkeypatch.setattr(systemd, "properties", AsyncMock(return_value="no"))
         monkeypatch.setattr(web_server, "survey", survey)
         monkeypatch.setattr(sharing, "WEB_ROOT", "/opt")
         monkeypatch.setattr(FarmConfig, "reached", lambda *_: "127.0.0.1")
@@ -86,7 +84,8 @@ async def test_only_a_site_that_answers_gets_a_check_and_php_is_run_and_reloaded
     assert [one.host for one in module.checks if one.host] == ["shop.example"]
     assert "answered 500" in notes
     assert module.services == ("php-fpm", "nginx")
-    assert module.shared[-1].reload == "/usr/lib/farmd/reload-php-fpm php-fpm && systemctl try-reload-or-restart app"
+    assert module.shared[-1].reload == "/usr/lib/farmd/reload-php-fpm php-fpm"
+    assert "old code" not in notes
     assert ".git" in module.shared[-1].exclude
 
 
