@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client of a node's local API: blocking, standard library only, one connection a call.
+"""The client of a node's API, on its socket or over HTTPS: blocking, standard library only, one connection a call.
 
-It never repeats a request, and writes its HTTP by hand, because importing http.client takes longer than most commands.
+It never repeats a request. On the socket it writes HTTP by hand: importing http.client takes longer than most commands.
 It gives farmd 95 % of the caller's time limit, so that farmd's word on a silent node still arrives.
 """
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import re
@@ -15,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 from farmd.base.errors import AnswerLost as AnswerLost
 from farmd.base.errors import DaemonUnreachable as DaemonUnreachable
@@ -94,19 +95,36 @@ class Answer(Generic[T]):
 
 
 class Client:
-    """Calls the farmd that listens on the unix socket `path`.
+    """Calls the farmd that listens on the unix socket `path`, or at a URL such as `https://192.0.2.11:4807`.
 
     Every call may raise FarmError: DaemonUnreachable when nobody listens, or it is not farmd; NotPermitted when the
     socket may not be opened; TimedOut without an answer in `timeout_s`; anything else is what the daemon answered.
     """
 
     def __init__(
-        self, path: Path = DEFAULT_SOCKET, timeout_s: float = DEFAULT_TIMEOUT_S, node: str | None = None
+        self,
+        path: Path | str = DEFAULT_SOCKET,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+        node: str | None = None,
+        *,
+        token: str = "",
+        ca_file: Path | str | None = None,
     ) -> None:
-        """With `node`, the local farmd passes each call on to that node."""
-        self.path = path
+        """With `node`, that farmd passes each call on to this node.
+
+        A URL needs a `token`. Its certificate must be signed by `ca_file`, or else by an authority of this system.
+        """
+        self.path = Path(path)
         self.timeout_s = timeout_s
         self._node = node
+        is_url = isinstance(path, str) and "://" in path
+        self._https = _HttpsNode(str(path), token, ca_file) if is_url else None
+
+    def on(self, node: str, timeout_s: float | None = None) -> Client:
+        """A client whose calls are passed on to `node`."""
+        other = copy.copy(self)
+        other._node, other.timeout_s = node, timeout_s or self.timeout_s
+        return other
 
     def status(self) -> Answer[FarmStatus]:
         """The farm as this node sees it."""
@@ -122,7 +140,7 @@ class Client:
 
         def ask(node: str) -> None:
             try:
-                said[node] = Client(self.path, min(self.timeout_s, within_s), node).status().data
+                said[node] = self.on(node, min(self.timeout_s, within_s)).status().data
             except FarmError as error:
                 said[node] = f"{node} cannot be asked: {error.cause}"
 
@@ -160,6 +178,8 @@ class Client:
     def ready(self, member: str, *, alone: bool = False) -> Answer[Operation]:
         """End the drain of `member`. With `alone` the member serves even without a majority of the voters."""
         return self._change(member, "ready", {"alone": True} if alone else {})
+
+    undrain = ready
 
     def set_weight(self, member: str, weight: int, group: str | None = None) -> Answer[Operation]:
         """Set the weight of `member` in `group`, or in every group."""
@@ -420,8 +440,10 @@ class Client:
         # farmd must stop waiting for another node before this client times out. Otherwise farmd's error would be lost.
         headers = {"Content-Type": "application/json", "Farmd-Within": f"{within_s * 0.95:g}"}
         headers |= {"Farmd-For": user} if (user := os.environ.get("SUDO_USER")) else {}
+        payload = b"" if body is None else json.dumps(body).encode()
+        if self._https is not None:
+            return read_answer(*self._https.exchange(method, target, headers, payload, within_s), self._https.url, kind)
         try:
-            payload = b"" if body is None else json.dumps(body).encode()
             status, raw = self._exchange(method, target, headers, payload, within_s)
         except TimeoutError as error:
             raise self._timed_out(method) from error
@@ -464,6 +486,47 @@ class Client:
         if home.parent.parent == LABS_DIR:
             return kind.variant(remedy=REMEDY_IN_LAB).error(**values, lab=home.parent.name, host=home.name)
         return kind.error(**values)
+
+
+class _HttpsNode:
+    """A node's API on the network. It imports late, so that clients of the socket do not pay for TLS."""
+
+    def __init__(self, url: str, token: str, ca_file: Path | str | None) -> None:
+        from farmd.base.net import tls
+        from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE, NOT_A_TOKEN, NOT_AN_API_URL
+
+        # Neither refusal repeats the value, which may hold a secret.
+        found = re.fullmatch(r"https://(?:(?:[\w-]{1,63}\.)*[\w-]{1,63}|\[[0-9a-f:]+\])(?::(\d+))?/?", url, re.A | re.I)
+        if found is None or int(found[1] or 0) > 65535:
+            raise NOT_AN_API_URL.error()
+        if not re.fullmatch(r"[!-~]*", token.strip()):
+            raise NOT_A_TOKEN.error()
+        self.url = url
+        self._authorization = {"Authorization": f"Bearer {token.strip()}"} if token else {}
+        try:
+            self._tls = tls.outside(None if ca_file is None else str(ca_file), None, None)
+        except OSError as error:
+            raise CA_FILE_UNREADABLE.error(file=ca_file, cause=reason(error)) from error
+
+    def exchange(
+        self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
+    ) -> tuple[int, bytes]:
+        """The status and the body of the answer. Raises FarmError."""
+        from ssl import SSLCertVerificationError
+
+        from farmd.base.net.blocking_http import HttpEndpoint
+        from farmd.findings.catalogue.https_client import NODE_TIMED_OUT, NODE_UNREACHABLE, NODE_UNTRUSTED
+
+        endpoint = HttpEndpoint(urlsplit(self.url).netloc, None, within_s, self._tls)
+        try:
+            answer, body = endpoint.request(method, target, {**headers, **self._authorization}, payload)
+        except SSLCertVerificationError as error:
+            raise NODE_UNTRUSTED.error(url=self.url, cause=error.verify_message) from error
+        except TimeoutError as error:
+            raise NODE_TIMED_OUT.error(url=self.url, within_s=within_s, may_be_done=method != "GET") from error
+        except OSError as error:
+            raise NODE_UNREACHABLE.error(url=self.url, cause=reason(error)) from error
+        return answer.status, body
 
 
 def read_answer(status: int, raw: bytes, subject: str, kind: str | None = None) -> Answer[Any]:

@@ -17,6 +17,7 @@ from typing import Any, get_origin
 import typer.main
 from pydantic.fields import FieldInfo
 
+from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build
 from farmd.cli.errors import exit_code_table
 from farmd.config.farm import schema as farm_schema
@@ -24,8 +25,10 @@ from farmd.config.farm.values import MAX_VOTERS, TIMINGS, Timing
 from farmd.config.mirror import schema as mirror_schema
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.config.module import schema as module_schema
+from farmd.daemon.api.openapi import public_routes
 from farmd.filter.reasons import Reason
 from farmd.findings.catalogue import kinds_by_code
+from farmd.findings.finding import Severity
 from farmd.findings.template import outline
 from farmd.metrics.catalogue import CATALOGUE
 from farmd.model import buckets, nodes, rules
@@ -226,29 +229,34 @@ def _codes(words: Iterable[str]) -> str:
 def _findings() -> Iterator[str]:
     yield "# Findings"
     yield (
-        "Every problem and refusal has a code that never changes its meaning. `farmctl help CODE` shows its runbook. "
-        "An `error` makes the cluster unhealthy, a `warning` does not, and a `refusal` ends a command. Capitals stand "
-        "for names and values, and brackets for words that may be left out. Further rows of a code are its "
-        "wordings for other situations."
+        "Every problem has a code that never changes its meaning. An `error` makes the cluster unhealthy, and a "
+        "`warning` does not. Capitals stand for names and values, and brackets for words that may be left out."
     )
-    rows = (
-        (
-            f"`{code}`",
-            kind.severity,
-            _prose(outline(f"{kind.about}: {kind.text}" if kind.about else kind.text)),
-            _prose(outline(kind.remedy)),
-            _runbook(kind.runbook) if kind.runbook else "",
-        )
-        for code, kinds in kinds_by_code().items()
-        for kind in kinds
+    yield (
+        "`farmctl help CODE` shows the next step, the wordings for other situations, and the runbook. It also explains "
+        "the codes of refusals, which end a command and are not listed here."
     )
-    yield _table(("Code", "Severity", "Message", "Next step", "Runbook"), rows)
+    rows = []
+    for code, kinds in kinds_by_code().items():
+        if problems := [kind for kind in kinds if kind.severity is not Severity.REFUSAL]:
+            kind = problems[0]
+            severities = ", ".join(sorted({problem.severity for problem in problems}))
+            message = _prose(outline(f"{kind.about}: {kind.text}" if kind.about else kind.text))
+            runbook = f"[{kind.runbook}]({_link(kind.runbook)})" if kind.runbook else ""
+            rows.append((f"`{code}`", severities, message, runbook))
+    yield _table(("Code", "Severity", "Message", "Runbook"), rows)
 
 
-def _runbook(stem: str) -> str:
-    (path,) = (ROOT / "docs").glob(f"[!d]*/{stem}.md")  # Not docs/design.
-    title = path.read_text().partition("\n")[0].removeprefix("# ")
-    return f"[{title}](../{path.parent.name}/{path.name})"
+def _link(topic: str) -> str:
+    return f"../{_page(topic).relative_to(ROOT / 'docs')}"
+
+
+def _page(topic: str) -> Path:
+    return topics(ROOT / "docs")[topic]
+
+
+def _runbook(topic: str) -> str:
+    return f"[{title_of(_page(topic))}]({_link(topic)})"
 
 
 def _metrics() -> Iterator[str]:
@@ -289,19 +297,22 @@ def _alerts() -> Iterator[str]:
 
 
 def _api() -> Iterator[str]:
-    yield "# API"
-    yield (
-        "farmctl and the console use this API, and so can your programs: at `https://NODE:4807` with a token from "
-        "`farmctl user token`, or on the Unix socket `/run/farmd/api.sock`. In Python, use `farmd.client`."
-    )
-    yield (
-        '```sh\ncurl --cacert ca.pem -H "Authorization: Bearer $TOKEN" https://192.0.2.11:4807/v1/status\n```\n\n'
-        "Every answer is a JSON object with `apiVersion`, `kind`, `generatedAt`, `node`, `warnings` and `data`. "
-        "`/v1/openapi` has the schema of each kind. `/v1/nodes/NODE` in front of a path asks another node. The role "
-        "is the least one that may call the route."
-    )
-    rows = ((f"`{path}`", method, role, kind) for path, method, role, kind in sorted(set(routes())))
-    yield _table(("Path", "Method", "Role", "Kind of answer"), rows)
+    yield _WORDS["api"]["head"].strip()
+    served = {f"{method} {path}": (role, kind) for path, method, role, kind in routes()}
+    for route, words in public_routes().items():
+        role, kind = served[route]
+        yield f"## {words['summary']}"
+        yield f"`{route}`, for the role `{role}`" + (f", answers with the kind `{kind}`." if kind else ".")
+        yield words["description"]
+        if parameters := words.get("parameters"):
+            yield _table(("Parameter", "Meaning"), ((f"`{name}`", said[1]) for name, said in parameters.items()))
+        if body_fields := words.get("fields"):
+            yield _table(("In the body", "Meaning"), ((f"`{name}`", said) for name, said in body_fields.items()))
+        target = f"'{words['example']}'" if "?" in words["example"] else words["example"]
+        body = f" --json '{words['body']}'" if "body" in words else ""
+        yield f"```sh\napi {target}{body}\n```"
+        yield f"```json\n{words['answer']}\n```"
+    yield _WORDS["api"]["tail"].strip()
 
 
 def routes() -> Iterator[tuple[str, str, str, str]]:

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 from collections.abc import Iterator, Sequence
@@ -92,10 +91,8 @@ class TestWebsite:
         assert len(runbooks) > 5
         assert [path for path in runbooks if "<h1" not in ask(path)] == []
 
-    def test_the_reference_has_the_routes_that_a_node_serves(self, lab: Lab) -> None:
-        listed = re.findall(r"(?m)^\| `(/v1/\S+)` \| (\w+)", (ROOT / "docs/reference/api.md").read_text())
-        paths = json.loads(type_in(lab, "client1", "curl -fsSk https://192.0.2.11:4807/v1/openapi"))["paths"]
-        assert set(listed) == {(path, method.upper()) for path, methods in paths.items() for method in methods}
+    def test_the_python_of_the_package_has_the_client(self, lab: Lab) -> None:
+        assert type_in(lab, "node1", recipe("reference/client.md", "/usr/lib/farmd/bin/python3")) == "node1\n"
 
 
 @postgresql_page

@@ -27,6 +27,7 @@ from farmd.base.errors import (
 )
 from farmd.client import Client
 from farmd.findings.catalogue.client import ANSWER_LOST, FARMD_TIMED_OUT, NO_SOCKET, NOBODY_LISTENS
+from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE
 from tests.raising import raises_kind
 from tests.unit.fake_farmd import Served, clean_environment, farm_status
 
@@ -177,3 +178,37 @@ def test_a_failed_connection_is_reported_in_words() -> None:
     both = f"Multiple exceptions: [Errno 111] Connect call failed ('::1', 80, 0, 0), [Errno 111] {at_once}"
     assert {reason(OSError(111, at_once)), reason(OSError(both))} == {"Connection refused"}
     assert list(map(reason, (OSError(5, "broken"), ValueError("odd"), EOFError()))) == ["broken", "odd", "EOFError"]
+
+
+@pytest.mark.parametrize(
+    ("url", "token"),
+    [
+        ("http://127.0.0.1:4807", "hush"),
+        ("https://robot:hush@127.0.0.1:4807", ""),
+        ("https://127.0.0.1:4807/v1?token=hush", ""),
+        ("https://127.0.0.1:99999", "hush"),
+        ("https://127.0.0.1:4807", "Authorization: Bearer hush"),
+        ("https://127.0.0.1:4807", "hush\nhush"),
+    ],
+)
+def test_a_wrong_url_or_token_is_refused_without_being_repeated(url, token):
+    with pytest.raises(BadRequest) as raised:
+        Client(url, token=token)
+
+    assert "hush" not in f"{raised.value} {raised.value.values}"
+
+
+def test_a_missing_certificate_is_named(tmp_path):
+    with raises_kind(CA_FILE_UNREADABLE):
+        Client("https://127.0.0.1:4807", ca_file=tmp_path / "none")
+
+
+def test_a_node_that_hangs_times_out():
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(TimedOut):
+        Client(f"https://127.0.0.1:{silent.getsockname()[1]}", timeout_s=0.2).status()
+
+
+def test_a_client_of_the_socket_loads_no_tls():
+    code = "import sys; from farmd.client import Client; Client(); print({'ssl', 'http.client'} & set(sys.modules))"
+
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"

@@ -4,13 +4,16 @@
 from __future__ import annotations
 
 import builtins
+import json
 import re
 import types
 from collections.abc import Sequence
 from dataclasses import MISSING
+from pathlib import Path
 from typing import Any, NotRequired, get_args, get_origin, get_type_hints, is_typeddict
 
 from farmd import __version__
+from farmd.config.toml_text import tables
 from farmd.daemon.runtime.routes import ApiRoute, fields_of
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model import answers, explanation, rolling, storydata
@@ -18,6 +21,11 @@ from farmd.model import answers, explanation, rolling, storydata
 _ERROR = "Error"
 _PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
 _PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
+
+
+def public_routes() -> dict[str, Any]:
+    """What `public.toml` says of the routes that are meant for other programs, by method and path."""
+    return tables(Path(__file__).with_name("public.toml").read_text(encoding="utf-8"))
 
 
 def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
@@ -29,12 +37,20 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
         schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)
     schemas["FindingCode"] = {"type": "string", "examples": list(kinds_by_code())}  # No enum: releases add codes.
     described: dict[str, dict[str, Any]] = {}
-    for each in paths:
-        described.setdefault(_PARAMETER.sub(r"{\1}", each.path), {})[each.method.lower()] = _operation(each)
+    public = public_routes()
+    for route in paths:
+        path, operation = _PARAMETER.sub(r"{\1}", route.path), _operation(route)
+        if words := public.get(f"{route.method} {path}"):
+            _explain(operation, words)
+        described.setdefault(path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "farmd", "version": __version__, "description": "Every answer is an envelope around `data`."},
-        "servers": [{"url": "https://SERVER:4807"}],
+        "servers": [{"url": "https://NODE:4807"}],
+        "tags": [
+            {"name": "public", "description": "For your programs."},
+            {"name": "internal", "description": "For farmctl, the console and the other nodes."},
+        ],
         "paths": described,
         "components": {
             "schemas": schemas,
@@ -77,6 +93,7 @@ def _operation(each: ApiRoute) -> dict[str, Any]:
     names = _PARAMETER.findall(each.path)
     operation: dict[str, Any] = {
         "operationId": re.sub(r"\W+", "-", each.method.lower() + _PARAMETER.sub(r"\1", each.path)),
+        "tags": ["internal"],
         "description": f"For the role {each.role} and those above it.",
         "parameters": [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names],
         "responses": {"200": _answer(each.kind), "default": _answer(_ERROR)},
@@ -84,6 +101,23 @@ def _operation(each: ApiRoute) -> dict[str, Any]:
     if each.method != "GET":
         operation["requestBody"] = {"content": {"application/json": {"schema": _request(each.body)}}}
     return operation
+
+
+def _explain(operation: dict[str, Any], words: dict[str, Any]) -> None:
+    """Add the explanations and the example of a public route to its `operation`."""
+    operation["tags"], operation["summary"] = ["public"], words["summary"]
+    description = re.sub(r"\[(.+?)\]\(.+?\)", r"\1", words["description"])  # Its links lead into the manual.
+    operation["description"] = f"{description} {operation['description']} Example: `{words['example']}`"
+    parameters = {parameter["name"]: parameter for parameter in operation["parameters"]}
+    for name, (kind, meaning) in words.get("parameters", {}).items():
+        parameters.setdefault(name, {"name": name, "in": "query"}).update(schema={"type": kind}, description=meaning)
+    operation["parameters"] = list(parameters.values())
+    if "body" in words:
+        request = operation["requestBody"]["content"]["application/json"]
+        request["example"] = json.loads(words["body"])
+        for name, meaning in words["fields"].items():
+            request["schema"]["properties"][name]["description"] = meaning
+    operation["responses"]["200"]["content"]["application/json"]["example"] = {"data": json.loads(words["answer"])}
 
 
 def _request(shape: type | None) -> dict[str, Any]:

@@ -88,6 +88,12 @@ _DYNAMIC_USERS = range(61184, 65520)
 network on every socket, whatever group they are in.
 """
 
+_VERB_ALIASES = {
+    "/v1/modules/{module}/{verb}": {"switchover": "swap", "promote": "prim"},
+    "/v1/mirrors/{name}/{verb}": {"switchover": "swap"},
+}
+"""By route: the verbs that farmctl and the manual use, and those that all releases know."""
+
 _log = logging.getLogger(__name__)
 
 
@@ -145,6 +151,7 @@ def build(
         ApiRoute("/v1/events", "EventList", api.events),
         ApiRoute("/v1/explain", "Explanation", api.explain),
         ApiRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
+        ApiRoute("/v1/members/{member}/undrain", "Operation", api.ready, "POST", control),
         ApiRoute("/v1/members/{member}/ready", "Operation", api.ready, "POST", control),
         ApiRoute("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
         ApiRoute("/v1/members/{member}/prediction", "Prediction", api.predict),
@@ -205,6 +212,8 @@ class _Api:
             if not caller.role.may(path.role):
                 raise ROLE_TOO_LOW.error(method=request.method, path=request.url.path, caller=caller.name, remedy=step)
             request.state.caller = caller
+            if known := _VERB_ALIASES.get(path.path, {}).get(request.path_params.get("verb", "")):
+                request.path_params["verb"] = known
             if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
             else:

@@ -26,7 +26,7 @@ from farmd.base.errors import NotPermitted
 from farmd.base.net.http_client import exchange
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.base.places import NAMED, NAMED_KEY
-from farmd.client import network_socket
+from farmd.client import Client, network_socket
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
@@ -42,6 +42,7 @@ from farmd.findings.catalogue.accounts import (
     SESSION_INVALID,
     TOO_MANY_LOGINS,
 )
+from farmd.findings.catalogue.https_client import NODE_UNREACHABLE, NODE_UNTRUSTED
 from farmd.joining import certificates, founding
 from farmd.model.callers import AccessRole, Caller
 from farmd.web.__main__ import build
@@ -335,3 +336,17 @@ def test_a_service_without_rights_has_none_on_the_local_socket_either(tmp_path: 
         return (await send(as_user, "GET", "/v1/status", {}))[0]
 
     assert [asyncio.run(ask_as(uid)) for uid in (0, 1000, 61184, 65519)] == [200, 200, 403, 403]
+
+
+async def test_the_client_sends_its_token_only_to_a_node_with_the_right_certificate(tmp_path: Path) -> None:
+    (tmp_path / "other.pem").write_text(certificates.make_authority("other")[0])
+    async with farm_web(tmp_path, ClientLimits(connections=8, patience_s=10.0, waits_for_answers=True)) as (_, port):
+        for host, ca_file in (("127.0.0.1", "other.pem"), ("127.0.0.1", None), ("localhost", "ca.pem")):
+            client = Client(f"https://{host}:{port}", token="hush", ca_file=ca_file and tmp_path / ca_file)
+            with raises_kind(NODE_UNTRUSTED):
+                await asyncio.to_thread(client.status)
+        trusting = Client(f"https://127.0.0.1:{port}", token="hush", ca_file=tmp_path / "ca.pem")
+        with pytest.raises(NotPermitted):
+            await asyncio.to_thread(trusting.status)
+    with raises_kind(NODE_UNREACHABLE):
+        trusting.status()
