@@ -11,7 +11,6 @@ nav:
   - Home: README.md
   - Start: [start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
   - Services:
-      - how-to/https-website.md
       - how-to/sync-files.md
       - how-to/deploy.md
       - how-to/wordpress.md

@@ -117,7 +117,7 @@ def _build(version: str, dist: Path, *, everything: bool, rpm: bool) -> list[Pat
 
 
 def _write_documents(share: Path) -> None:
-    """Manual pages, the manual as a site, and the shells' completions, for /usr/share."""
+    """Manual pages, the manual as a site, the examples and the shells' completions, for /usr/share."""
     pages = share.with_name("pages")
     _run(sys.executable, HERE / "manual.py", pages, "--site", share / "farmd/manual")
     for page in pages.iterdir():
@@ -125,6 +125,7 @@ def _write_documents(share: Path) -> None:
     for shell, place in _COMPLETIONS.items():
         farmctl = Path(sys.executable).with_name("farmctl")
         _write(share / place, _run("env", f"_FARMCTL_COMPLETE=source_{shell}", farmctl))
+    shutil.copytree(ROOT / "examples", share / "farmd/examples", ignore=shutil.ignore_patterns("__pycache__"))
     _write(share / "doc/farmd/copyright", (HERE / "debian/copyright").read_bytes())
     _write(share / "doc/farmd/NEWS.gz", gzip.compress((ROOT / "CHANGELOG.md").read_bytes(), mtime=0))
 

@@ -8,6 +8,7 @@ import inspect
 import json
 import re
 import tomllib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import MISSING, dataclass, fields
 from importlib import import_module
@@ -21,7 +22,7 @@ from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build
 from farmd.cli.errors import exit_code_table
 from farmd.config.farm import schema as farm_schema
-from farmd.config.farm.values import MAX_VOTERS, TIMINGS, Timing
+from farmd.config.farm.values import MAX_VOTERS
 from farmd.config.mirror import schema as mirror_schema
 from farmd.config.mirror.reader import Directory, MirrorConfig
 from farmd.config.module import schema as module_schema
@@ -47,6 +48,8 @@ _DEFAULTS: dict[type, type] = {
     mirror_schema.DirectoryTable: Directory,
 }
 _GLOBAL_OPTIONS = {"socket", "json_output", "no_color", "timeout", "help"}
+_SHARED_BY = 5
+"""An option that so many commands have is explained once."""
 _GENERATED = "<!-- Written by `make docs`: change the code or packaging/reference.toml, not this file. -->"
 
 
@@ -189,20 +192,41 @@ def _commands() -> Iterator[str]:
     root, *listed = commands()
     yield "# Commands"
     yield "These options work before and after any command. `farmctl COMMAND --help` shows the same text as this page."
-    yield _options(root)
+    yield _options(root.options)
     yield "## Exit codes"
     codes = (line.split(maxsplit=1) for line in exit_code_table().splitlines())
     yield _table(("Code", "Meaning"), ((code, _prose(meaning)) for code, meaning in codes))
+    uses = Counter(option for command in listed for option in command.options if option[0].startswith("-"))
+    shared: dict[str, str] = {}
+    for (name, meaning), count in uses.most_common():
+        if count >= _SHARED_BY:
+            shared.setdefault(name, meaning)
+    yield "## Common options"
+    yield "A command's first line names those of these that it takes. Its other options stand below its text."
+    yield _options(sorted(option for option in shared.items() if option not in root.options))
     for command in listed:
-        yield f"## {command.name}"
-        yield f"```text\n{command.usage}\n```"
-        for part in command.paragraphs:
-            yield f"```text{part[1:]}\n```" if part.startswith("\b") else _prose(part)
-        yield _options(command) if command.options else ""
+        yield from _command(command, shared)
 
 
-def _options(command: Command) -> str:
-    return _table(("Argument", "Meaning"), ((f"`{name}`", _prose(meaning or "")) for name, meaning in command.options))
+def _command(command: Command, shared: dict[str, str]) -> Iterator[str]:
+    """One command. The `shared` options are only named, and a required argument needs no row to say so."""
+    common, own = [], []
+    for name, meaning in command.options:
+        if shared.get(name) == meaning:
+            common.append(f"[{name.split(', ')[-1].split()[0]}]")
+        elif meaning := (meaning or "").removesuffix("[required]" if name.isupper() else "").strip():
+            own.append((name, meaning))
+    usage = command.usage if any(name.startswith("-") for name, _ in own) else command.usage.replace(" [OPTIONS]", "")
+    yield f"## {command.name}"
+    yield f"`{' '.join([usage, *common])}`"
+    for part in command.paragraphs:
+        lines = inspect.cleandoc(re.sub(r"^\x08\nExamples?:", "", part).removeprefix("\b"))
+        yield f"```text\n{lines}\n```" if part.startswith("\b") else _prose(part)
+    yield _options(own)
+
+
+def _options(options: list[tuple[str, str]]) -> str:
+    return "\n".join(f"- `{name}`: {_prose(meaning or '')}" for name, meaning in options)
 
 
 # -- the other pages ----------------------------------------------------------------------------------------------
@@ -230,33 +254,29 @@ def _findings() -> Iterator[str]:
     yield "# Findings"
     yield (
         "Every problem has a code that never changes its meaning. An `error` makes the cluster unhealthy, and a "
-        "`warning` does not. Capitals stand for names and values, and brackets for words that may be left out."
+        "`warning` does not. Capitals stand for names and values, and brackets for words that may be left out. "
+        "The codes stand below their runbooks."
     )
     yield (
         "`farmctl help CODE` shows the next step, the wordings for other situations, and the runbook. It also explains "
         "the codes of refusals, which end a command and are not listed here."
     )
-    rows = []
+    by_runbook: dict[str, list[str]] = {}
     for code, kinds in kinds_by_code().items():
         if problems := [kind for kind in kinds if kind.severity is not Severity.REFUSAL]:
             kind = problems[0]
             severities = ", ".join(sorted({problem.severity for problem in problems}))
             message = _prose(outline(f"{kind.about}: {kind.text}" if kind.about else kind.text))
-            runbook = f"[{kind.runbook}]({_link(kind.runbook)})" if kind.runbook else ""
-            rows.append((f"`{code}`", severities, message, runbook))
-    yield _table(("Code", "Severity", "Message", "Runbook"), rows)
-
-
-def _link(topic: str) -> str:
-    return f"../{_page(topic).relative_to(ROOT / 'docs')}"
-
-
-def _page(topic: str) -> Path:
-    return topics(ROOT / "docs")[topic]
+            runbook = _runbook(kind.runbook) if kind.runbook else "Without a runbook"
+            by_runbook.setdefault(runbook, []).append(f"- `{code}` ({severities}): {message}")
+    for runbook, lines in sorted(by_runbook.items(), key=lambda item: item[0].lstrip("[")):
+        yield f"## {runbook}"
+        yield "\n".join(lines)
 
 
 def _runbook(topic: str) -> str:
-    return f"[{title_of(_page(topic))}]({_link(topic)})"
+    page = topics(ROOT / "docs")[topic]
+    return f"[{title_of(page)}](../{page.relative_to(ROOT / 'docs')})"
 
 
 def _metrics() -> Iterator[str]:
@@ -348,7 +368,7 @@ def _texts(node: ast.expr, tree: ast.Module, module: str) -> list[str]:
 def _capacities() -> Iterator[str]:
     yield "# Capacities"
     most = {
-        "Members": nodes.MAX_NODES,
+        "Nodes": nodes.MAX_NODES,
         "Voters": MAX_VOTERS,
         "Heartbeat networks": farm_schema.MAX_ADDRESSES,
         "VIPs": rules.MAX_VIPS,
@@ -361,13 +381,3 @@ def _capacities() -> Iterator[str]:
         "Directories of a mirror": mirror_schema.MAX_DIRECTORIES,
     }
     yield _table(("What", "At most"), ((what, f"{count:,}") for what, count in most.items()))
-    yield "## Timers"
-    rows = (
-        (f"`{name}`", f"{one.heartbeat_ns // 10**6} ms", f"{one.lease_ns // 10**6} ms", _hold_down(one))
-        for name, one in TIMINGS.items()
-    )
-    yield _table(("`timing`", "Heartbeat", "Lease", "Wait before a failed node rejoins"), rows)
-
-
-def _hold_down(timing: Timing) -> str:
-    return f"{timing.hold_down_ns // 10**9} s, doubling up to {timing.hold_down_max_ns // 10**9} s"

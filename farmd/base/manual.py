@@ -7,6 +7,11 @@ from pathlib import Path
 
 FOLDERS = ("runbooks", "how-to", "start", "explain", "reference", ".")
 """The folders with pages for users, the most urgent first."""
+MERGED = {
+    "runbooks/recover": ("runbooks/stale-replica", "runbooks/split-brain"),
+    "start/website": ("how-to/https-website",),
+}
+"""Pages, and the former pages that are now sections of them. Their topics and URLs still lead there."""
 
 
 def manual() -> Path:
@@ -22,6 +27,8 @@ def topics(root: Path) -> dict[str, Path]:
         for page in sorted((root / folder).glob("*.md")):
             is_index = page.stem in ("README", "index")
             found.setdefault(("manual" if folder == "." else folder) if is_index else page.stem, page)
+            for former in MERGED.get(f"{folder}/{page.stem}", ()):
+                found[Path(former).name] = page
     return found
 
 

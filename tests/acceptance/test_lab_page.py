@@ -21,7 +21,7 @@ from tests.servers.documents import ROOT, blocks
 pytestmark = pytest.mark.lab
 
 PAGE = ROOT / "docs/start/lab.md"
-DEMO, BUILD, LOOK, PULL, REMOVE, SERVERS = blocks(PAGE, "sh")  # A new block needs its test.
+DEMO, BUILD, LOOK, WATCH, PULL, REMOVE, SERVERS = blocks(PAGE, "sh")  # A new block needs its test.
 
 
 class Reader:
@@ -92,9 +92,16 @@ def test_a_reader_builds_a_lab_signs_in_pulls_a_cable_and_removes_it(reader: Rea
     assert "node2" in reader.run("farmctl lab exec node2 grep -A1 -F '[node]' /etc/farmd/farm.toml")
     assert "client1" in reader.run("if farmctl lab exec client1 farmctl status 2>&1; then exit 1; fi")
 
+    assert re.search(r"node2 +serving .* [1-9][\d.]* ", reader.run(WATCH))
+
     assert re.search(r"node2 .* node1 and node3 took its clients over", " ".join(reader.run(PULL).split()))
-    reader.run(in_text("heal"))
-    reader.run("farmctl lab exec node2 farmctl status --wait 60")
+    reader.run("farmctl lab heal")
+    faults = re.findall(r"\| `(farmctl lab [^`]+)` \| `(.+?)` \|", PAGE.read_text())
+    assert len(faults) == 4
+    for fault, repair in faults:
+        reader.run("farmctl lab exec node2 farmctl status --wait 90")
+        reader.run(f"{fault}; sleep 2; {repair}")
+    reader.run("farmctl lab exec node2 farmctl status --wait 90")
 
     reader.run(REMOVE)
     assert reader.lab not in reader.run("ip netns; ls -A /run/farmd-lab /etc/farmd /var/lib/farmd /run/farmd || true")

@@ -82,7 +82,7 @@ class TestWebsite:
 
     def test_the_guide_ends_with_the_site_of_node1_on_both(self, lab):
         must(lab, "node1", "echo shop >/var/www/html/index.html")
-        commands = blocks(ROOT / "docs/start/website.md", "sh")
+        commands = blocks(ROOT / "docs/start/website.md", "sh")[:6]  # tests/servers/test_sync.py goes on to HTTPS.
 
         assert follow(lab, commands, "node1", "node2", "node1", "node1", "node1", "client1") == "shop\n"
 

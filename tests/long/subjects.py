@@ -84,7 +84,7 @@ SUBJECTS = {
     # The daemon.
     "farmd/daemon": "lab/* servers/* browser/* metrics/* sim/joint/* released/*",
     "farmd/daemon/admin": f"{_CONSOLE} lab/stories servers/cluster servers/previous servers/standby_drill",
-    "farmd/daemon/api": f"{_CONSOLE} released/* lab/shortage",
+    "farmd/daemon/api": f"{_CONSOLE} released/* lab/api_pages lab/shortage",
     "farmd/daemon/changes": f"{_CHANGES} {_JOINING} lab/module_add",
     "farmd/daemon/membership": f"{_MEMBERSHIP} {_JOINING}",
     "farmd/daemon/mirrors": f"{_DATABASES} mirror/supervised",
@@ -96,7 +96,7 @@ SUBJECTS = {
     "farmd/revisions": f"{_CHANGES} released/*",
     "farmd/stories": "lab/stories servers/database",
     # Around the daemon.
-    "farmd/client.py": f"{_CONSOLE} {_CHANGES} released/*",
+    "farmd/client.py": f"{_CONSOLE} {_CHANGES} released/* lab/api_pages",
     "farmd/cli": (
         f"{_JOINING} {_SHARED_PATHS} released/* lab/apply lab/demo lab/doctor lab/drained lab/lab "
         "lab/module_add servers/adding servers/manual servers/recover"
@@ -114,7 +114,7 @@ SUBJECTS = {
     # Tests type the commands of these pages.
     "README.md": "servers/manual",
     "docs": (
-        "metrics/promtool servers/bgp servers/fronted servers/major_upgrade servers/manual "
+        "lab/api_pages metrics/promtool servers/bgp servers/fronted servers/major_upgrade servers/manual "
         "servers/ready_mirrors servers/sync servers/updates servers/wordpress"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),

@@ -170,7 +170,8 @@ def renewer(lab, nodes=NODES):
 
 
 def follow_guide(lab, steps):
-    commands = blocks(ROOT / "docs/how-to/https-website.md", "sh")
+    init, join, add, publish, _, _, *https = blocks(ROOT / "docs/start/website.md", "sh")
+    commands = [init, join, add + publish, *https, "farmctl status --wait\n"]
     nodes = ("node1", "node2", "node1", "node1", "node1", "node1", "node2")
     unattended = f"--console {lab.acme} -n --agree-tos --register-unsafely-without-email"
     for block, node in list(zip(commands, nodes, strict=True))[steps]:

@@ -14,7 +14,7 @@ import pytest
 import typer.main
 
 from bench import figures
-from farmd.base.manual import title_of
+from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
@@ -41,6 +41,7 @@ def test_the_reference_is_current_and_the_man_pages_and_the_site_build(tmp_path:
     described = set(re.findall(r"(?m)^\.B (\w+)$", (tmp_path / "farm.toml.5").read_text()))
     assert described == {key for table in tables_of(FarmFile) for key in known_keys(table)}
     assert "runbooks/no-quorum.html" in (tmp_path / "html/search/search_index.json").read_text()
+    assert "../runbooks/recover.html" in (tmp_path / "html/runbooks/split-brain.html").read_text()
 
 
 def test_the_figures_are_those_of_the_results() -> None:
@@ -101,7 +102,15 @@ def test_each_key_in_the_manuals_examples_exists() -> None:
 
 def test_each_runbook_that_the_code_names_exists() -> None:
     named = {kind.runbook for kinds in kinds_by_code().values() for kind in kinds} - {""}
-    assert named - {page.stem for page in MANUAL} == set()
+    assert named - topics(ROOT / "docs").keys() == set()
+
+
+@pytest.mark.parametrize(
+    ("topic", "heading"),
+    [("stale-replica", "## A stale replica"), ("split-brain", "## Split brain"), ("https-website", "## HTTPS")],
+)
+def test_the_topic_of_a_merged_page_leads_to_its_subject(topic, heading):
+    assert heading in topics(ROOT / "docs")[topic].read_text().splitlines()
 
 
 def test_each_page_is_in_an_index() -> None:

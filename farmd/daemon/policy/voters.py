@@ -48,7 +48,8 @@ def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
     voter_set = voter_set_in_force(config, report)
     if voter_set.lists == (config.voters,):
         return None
-    needs = " and of ".join(f"({listed(_names(config, voters))})" for voters in voter_set.lists)
+    sets = [listed(_names(config, voters)) for voters in voter_set.lists]
+    needs = sets[0] if len(sets) == 1 else f"each of {len(sets)} sets of voters ({'; '.join(sets)})"
     away = config.voters & {peer.id for peer in report.peers if peer.state in SILENT}
     if report.voters.late:
         # Only that server knows why: its disk may be full, but its farmd may also be slow to start.

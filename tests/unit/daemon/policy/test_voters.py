@@ -54,7 +54,7 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
     )
     assert unhealthy(early) == []
     assert unhealthy(late) == [
-        "the voters of farm.toml are not in force: the farm still needs a majority of (node1), "
+        "the voters of farm.toml are not in force: the farm still needs a majority of node1, "
         "because the new list has not been written on node3"
     ]
     assert late["problems"][0]["next_step"].startswith("Fix what `farmctl status` and `farmctl events` say on node3")
@@ -70,7 +70,7 @@ def test_a_slow_change_alone_blames_no_disk(late: tuple[int, ...]) -> None:
 def test_a_removed_server_that_still_votes_is_a_problem() -> None:
     (reason,) = unhealthy(shown(report({0, 1, 2, 3}, {0, 1, 2})))
 
-    assert "(node1, node2, node3 and the former member number 3) and of (node1, node2 and node3)" in reason
+    assert "(node1, node2, node3 and the former member number 3; node1, node2 and node3)" in reason
 
 
 def test_the_voters_of_farm_toml_are_no_problem() -> None:
