@@ -9,9 +9,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from urllib.parse import quote
 
-from farmd.findings.causes import Impact, RootCause, root_causes
-from farmd.findings.service_table import ServiceRow, service_table
-from farmd.findings.verdict import HealthVerdict, verdict
+from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceRow, diagnose
 from farmd.model.answers import (
     EventData,
     FarmStatus,
@@ -54,19 +52,19 @@ class Seen:
     """The last ones of each node, oldest first."""
 
     @cached_property
-    def health(self) -> HealthVerdict:
+    def health(self) -> ClusterDiagnosis:
         """The verdict on the cluster and its services."""
-        return verdict(self.status, self.others)
+        return diagnose(self.status, self.others)
 
-    @cached_property
-    def causes(self) -> list[RootCause]:
+    @property
+    def causes(self) -> Sequence[ProblemCause]:
         """What is behind the problems, the gravest first."""
-        return root_causes(self.health)
+        return self.health.causes
 
     @cached_property
     def rows(self) -> dict[str, ServiceRow]:
         """Each service's traffic and nodes, by its name."""
-        return {one.name: one for one in service_table(self.health, self.causes)}
+        return {row.name: row for row in self.health.rows}
 
     @property
     def farm(self) -> str:
@@ -176,7 +174,7 @@ class Seen:
 
     def problems(self) -> list[tuple[str, ProblemData]]:
         """Everything that is wrong, each once, with the first node that says so. Causes come first, then errors."""
-        faults = [one.problem for one in self.causes if one.impact in (Impact.DOWN, Impact.AT_RISK)]
+        faults = [cause.problem for cause in self.causes if cause.impact in (Impact.DOWN, Impact.AT_RISK)]
         problems = sorted(self.health.problems, key=lambda one: faults.index(one) if one in faults else len(faults))
         return [(one["reported_by"][0] or self.asked, one) for one in problems]
 

@@ -21,8 +21,8 @@ from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
 from farmd.client import Answer, read_answer
 from farmd.console.seen import Seen, know_longest
+from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UPLOAD_INCOMPLETE, UPLOAD_TOO_LARGE
-from farmd.findings.verdict import nodes_to_ask
 from farmd.model.answers import EventData
 from farmd.model.callers import AccessRole
 from farmd.traffic.history import STEPS_S, ClusterHistory

@@ -15,9 +15,7 @@ from urllib.parse import quote
 from farmd.console.seen import Seen, share
 from farmd.console.texts import count, moment, say
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair
-from farmd.findings.problems import has_turn
-from farmd.findings.service_table import NodeRow, NodeStanding
-from farmd.findings.verdict import ServiceState
+from farmd.diagnosis import NodeRow, NodeStanding, ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
 from farmd.model.nodes import SILENT, MemberState
 from farmd.traffic.rates import percent_text
@@ -116,6 +114,8 @@ def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
 def _with_cause(slab: Slab, row: NodeRow) -> Slab:
     """Mark the node that a problem is about, unless its slab has the reason already."""
     share = say("state.assigned", share=percent_text(row.assigned_share, " "))
+    if row.state is NodeStanding.UPDATING:
+        return Slab("busy", say("state.no_clients"), say("state.planned"))
     if row.state is NodeStanding.SLOW:
         return Slab("waits", say("state.slow"), share)
     if row.state is NodeStanding.BEHIND and slab.state != "busy":
@@ -134,8 +134,6 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
             return Slab("")
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
         return Slab("gone", say("state.silent"), since)
-    if has_turn(member["name"], service.name, seen.health.problems):
-        return Slab("busy", say("state.no_clients"), say("state.planned"))
     if service.kind is ServiceKind.MIRROR and replicas is not None:
         found = dict(mirrors(seen, service.name)).get(member["name"])
         return Slab("") if found is None else _of_mirror(found, replicas)

@@ -20,7 +20,7 @@ from farmd.console.views.overview import (
 )
 from farmd.console.views.replicas import pairs
 from farmd.console.views.shared_paths import path_state
-from farmd.findings.verdict import ServiceState
+from farmd.diagnosis import ServiceState
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT, MemberState, Role
 

@@ -12,9 +12,7 @@ from farmd.console.seen import LOST, Seen
 from farmd.console.texts import count, ended, say, some
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
 from farmd.console.views.replicas import ReplicaPair, pairs
-from farmd.findings.causes import Impact
-from farmd.findings.service_table import NodeStanding
-from farmd.findings.verdict import ServiceState, ServiceVerdict
+from farmd.diagnosis import Impact, NodeStanding, ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import SILENT, MemberState, Role
 
@@ -211,7 +209,7 @@ def after_a_loss(seen: Seen) -> Statement | None:
 
 def _loss_comes_first(seen: Seen) -> bool:
     """Whether a server is lost, and no service is down for another reason."""
-    outages = [one.problem for one in seen.causes if one.impact is Impact.DOWN]
+    outages = [cause.problem for cause in seen.causes if cause.impact is Impact.DOWN]
     has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent(seen))
     return bool(seen.lost) and not has_other
 

@@ -14,10 +14,9 @@ from farmd.console.views.charts import Curve, curve
 from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
 from farmd.console.views.shared_paths import files_statement
-from farmd.findings.service_table import NodeStanding
+from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.findings.serving import is_about_rule
 from farmd.findings.trials import drill_summary, failure_of
-from farmd.findings.verdict import ServiceState, ServiceVerdict
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
@@ -99,7 +98,7 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
         return Statement("next", "", say("nodepage.switch_on", node=some(lost)), detail)
     for node, problem in seen.problems():
-        if problem["text"] == health.why:
+        if health.code and problem.get("code") == health.code and problem.get("module", service.name) == service.name:
             return to_repair(seen, node, problem, service.href)
     detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, replicas)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
