@@ -18,8 +18,8 @@ from farmd.cli.errors import ExitCode
 from farmd.cli.options import ColourOption, JsonOption, NodeOption, SocketOption, TimeoutOption, add_verb
 from farmd.cli.output import note, say
 from farmd.cli.overview import HELP_OPTIONS, guesses, overview, path_in, plain_words
-from farmd.cli.report.status import spell_out_watch
 from farmd.cli.session import Session
+from farmd.cli.waiting import spelled_out
 
 # Typer exports no name for the class of all usage errors; it is the parent of the one that it does export.
 _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
@@ -36,7 +36,7 @@ class _Group(TyperGroup):
         if default and not ctx.resilient_parsing and first not in (*self.commands, *HELP_OPTIONS):
             is_mistyped = first.isalpha() and guesses(first, self.name or "")
             args = args if is_mistyped else [default, *args]
-        return super().parse_args(ctx, args)
+        return super().parse_args(ctx, spelled_out(ctx, args, {}))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         word = args[0]
@@ -65,15 +65,16 @@ def build(arguments: Sequence[str] | None = None) -> typer.Typer:
             groups[group] = typer.Typer(cls=_Group, help=GROUPS[group], rich_markup_mode=None)
             groups[group].callback(invoke_without_command=True)(_help_if_alone)
             app.add_typer(groups[group], name=group)
-        if path in ALIASES:
-            epilog = f"The usual command for this is `farmctl {ALIASES[path].shown}`."
-        else:
-            epilog = f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()
         module, function = place_of(path)
-        add_verb(
-            groups[group], getattr(import_module(module), function), name=name, epilog=epilog, hidden=path in ALIASES
-        )
+        add_verb(groups[group], getattr(import_module(module), function), name=name, **_listing(path))
     return app
+
+
+def _listing(path: str) -> dict[str, Any]:
+    if (alias := ALIASES.get(path)) is None:
+        return {"epilog": f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()}
+    implied = [] if alias.place else alias.shown.removeprefix(alias.command).split()
+    return {"epilog": f"The usual command for this is `farmctl {alias.shown}`.", "hidden": True, "implied": implied}
 
 
 def _needed(arguments: Sequence[str] | None) -> list[str]:
@@ -90,12 +91,6 @@ def _help_if_alone(context: typer.Context) -> None:
         say(context.get_help())
 
 
-def _show_version(wanted: bool) -> None:
-    if wanted:
-        say(f"farmctl {__version__}")
-        raise typer.Exit
-
-
 def farmctl(
     ctx: typer.Context,
     socket: SocketOption = None,
@@ -103,9 +98,12 @@ def farmctl(
     json_output: JsonOption = False,
     no_color: ColourOption = False,
     timeout: TimeoutOption = None,
-    version: bool = typer.Option(False, "--version", callback=_show_version, is_eager=True, help="Show the version"),
+    version: bool = typer.Option(False, "--version", help="Show the version"),
 ) -> None:
     """Watch and manage a cluster, from any of its nodes."""
+    if version:
+        say(f"farmctl {__version__}")
+        raise typer.Exit
     ctx.obj = Session.from_environment().override(socket, node, json_output, no_color, timeout)
     _help_if_alone(ctx)
 
@@ -114,7 +112,7 @@ def carry_out(arguments: Sequence[str]) -> int:
     """Do what `arguments` say, and return the exit code. Raises FarmError and KeyboardInterrupt."""
     try:
         app = build(arguments)
-        code = app(list(spell_out_watch(arguments)), prog_name="farmctl", standalone_mode=False)
+        code = app(list(arguments), prog_name="farmctl", standalone_mode=False)
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     except _UsageError as error:

@@ -25,6 +25,11 @@ class Alias(NamedTuple):
     place: str = ""
     """As in `Listed`, if the shown command differs in its arguments or its JSON."""
 
+    @property
+    def command(self) -> str:
+        """`shown` without its options."""
+        return self.shown.split(" --")[0]
+
 
 EVERY_DAY = {
     "status": "Show what is wrong, or all about a module or node.",
@@ -109,7 +114,7 @@ COMMANDS = {
     "module convert": Listed("module.authoring", "farm.safe"),
     "node weight": Listed("cluster.weight", "node3 50", "node"),
     "node promote": Listed("roles", "postgresql --node node2", "module"),
-    "node leave": Listed("cluster.drain", "--within 300"),
+    "node leave": Listed("cluster.drain", "node2 --within 5m", "node"),
     "node remove": Listed("cluster.members", "node3", "node"),
     "node replace": Listed("cluster.members", "node3", "node"),
     "node reload": Listed("cluster.drain"),
@@ -130,7 +135,7 @@ COMMANDS = {
     "cluster keygen": Listed("files", "farm.key"),
     "mirror keygen": Listed("mirror.commands", "db --out keys"),
     "mirror create": Listed(
-        "mirror.commands", "db --directory /srv/db --node 1 --listen 192.0.2.1:7800 --peer 192.0.2.2:7800 --keys keys"
+        "mirror.commands", "db --directory /srv/db --number 1 --listen 192.0.2.1:7800 --peer 192.0.2.2:7800 --keys keys"
     ),
     "mirror start": Listed("mirror.commands", "db"),
     "mirror stop": Listed("mirror.commands", "db"),
@@ -152,7 +157,7 @@ COMMANDS = {
     "debug support": Listed("report.support"),
     "debug check-config": Listed("files", "/etc/farmd/farm.toml"),
     "debug notify": Listed("report.why"),
-    "lab demo": Listed("demo"),
+    "lab demo": Listed("lab"),
     "lab up": Listed("lab", "--nodes 3"),
     "lab down": Listed("lab"),
     "lab status": Listed("lab"),
@@ -171,46 +176,28 @@ COMMANDS = {
 }
 """In the order of the help."""
 
+
+def _moved(group: str, names: str) -> dict[str, Alias]:
+    return {name: Alias(f"{group} {name}") for name in names.split()}
+
+
 ALIASES = {
-    "weight": Alias("node weight"),
-    "promote": Alias("node promote"),
-    "leave": Alias("node leave"),
-    "remove": Alias("node remove"),
-    "replace": Alias("node replace"),
-    "reload": Alias("node reload"),
-    "firewall": Alias("node firewall"),
-    "bgp": Alias("node bgp"),
-    "version": Alias("node version"),
-    "install": Alias("node install"),
-    "uninstall": Alias("node uninstall"),
-    "upgrade": Alias("cluster upgrade"),
-    "confirm": Alias("cluster confirm"),
-    "backup": Alias("cluster backup"),
-    "restore": Alias("cluster restore"),
-    "tiebreaker": Alias("cluster tiebreaker"),
-    "metrics": Alias("cluster metrics"),
-    "certbot": Alias("cluster certbot"),
-    "certificate": Alias("cluster certificate"),
-    "rekey": Alias("cluster rekey"),
-    "keygen": Alias("cluster keygen"),
-    "explain": Alias("debug explain"),
-    "trace": Alias("debug trace"),
-    "counters": Alias("debug counters"),
-    "support": Alias("debug support"),
-    "check-config": Alias("debug check-config"),
-    "demo": Alias("lab demo"),
-    "drill": Alias("module drill"),
+    **_moved("node", "weight promote leave remove replace reload firewall bgp version install uninstall"),
+    **_moved("cluster", "upgrade confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
+    **_moved("debug", "explain trace counters support check-config"),
+    **_moved("module", "drill"),
+    **_moved("lab", "demo"),
     "ready": Alias("undrain"),
     "third-vote": Alias("cluster tiebreaker"),
-    "diff": Alias("apply --dry-run", "cluster.configuration"),
+    "diff": Alias("apply --dry-run"),
     "story": Alias("why", "report.why"),
     "sync status": Alias("status --verbose", "sync"),
     "sync history": Alias("history", "sync"),
     "sync rollback": Alias("rollback", "sync"),
     "module undo": Alias("rollback", "module.authoring"),
-    "module status": Alias("status", "report.details:modules"),
-    "module list": Alias("status", "report.details:modules"),
-    "module show": Alias("status", "report.details:modules"),
+    "module status": Alias("status", "report.status:modules"),
+    "module list": Alias("status", "report.status:modules"),
+    "module show": Alias("status", "report.status:modules"),
     "module state": Alias("status", "module.commands"),
     "module why": Alias("why", "report.why:decisions"),
     "module events": Alias("events"),
@@ -220,8 +207,8 @@ ALIASES = {
     "module swap": Alias("switchover", "module.commands"),
     "module prim": Alias("node promote", "module.commands"),
     "module waitstate": Alias("module wait"),
-    "module forcestop": Alias("module stop --force", "module.commands"),
-    "module stopstart": Alias("module restart --full", "module.commands"),
+    "module forcestop": Alias("module stop --force"),
+    "module stopstart": Alias("module restart --full"),
     "mirror status": Alias("status", "mirror.commands"),
     "mirror swap": Alias("switchover", "mirror.commands"),
     "mirror promote": Alias("node promote", "mirror.commands"),
@@ -243,6 +230,6 @@ SYNONYMS = {
 def place_of(path: str) -> tuple[str, str]:
     """Return the module and the name of the function that carries out a command or an alias."""
     if path in ALIASES and not ALIASES[path].place:
-        path = ALIASES[path].shown
+        path = ALIASES[path].command
     module, _, function = (COMMANDS.get(path) or ALIASES[path]).place.partition(":")
     return f"farmd.cli.{module}", function or path.split()[-1].replace("-", "_")

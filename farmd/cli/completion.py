@@ -56,7 +56,7 @@ def _candidates(before: Sequence[str]) -> list[str]:
         return list(dict.fromkeys(below))
     if path != path_in(words):  # It has its first argument.
         return []
-    return _names(COMMANDS[ALIASES[path].shown.split(" --")[0] if path in ALIASES else path].completes)
+    return _names(COMMANDS[ALIASES[path].command if path in ALIASES else path].completes)
 
 
 def _names(kind: str) -> list[str]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl check-config` and `keygen`: check a farm.toml, make a farm.key. Neither needs a daemon."""
+"""`farmctl debug check-config` and `keygen`: check a farm.toml, make a farm.key. Neither needs a daemon."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from farmd.config.farm.values import FarmConfig
 
 _IF_IT_RUNS = (
-    "A running farm refuses this key. To add a server, run `farmctl invite`; if the farm was set up by hand, copy the "
-    "farm's farm.key. To change the farm's key, run `farmctl rekey`."
+    "A running cluster refuses this key. To add a node, run `farmctl invite`; if the cluster was set up by hand, "
+    "copy its farm.key. To change the cluster's key, run `farmctl cluster rekey`."
 )
 _KEY_MODE = 0o600
 
@@ -51,15 +51,15 @@ def check_config(
 def keygen(
     session: Session, file: Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The key file to make")]
 ) -> None:
-    """Make a new farm key in FILE; never overwrites.
+    """Make a new cluster key in FILE; never overwrites.
 
-    Copy the file to every member of the farm: whoever has it can speak as any of them. This is only for a
-    farm that was set up without `farmctl init`: `farmctl rekey` gives a cluster new keys.
+    Copy the file to every node of the cluster: whoever has it can speak as any of them. This is only for a
+    cluster that was set up without `farmctl init`: `farmctl cluster rekey` gives a cluster new keys.
     """
     from farmd.config.farm.keyring import KeyRing
 
     write_new(file, KeyRing.new().render().encode())
-    text = f"{file}: new key. Copy it to every member of a new farm, mode 0600.\n{_IF_IT_RUNS}"
+    text = f"{file}: new key. Copy it to every node of a new cluster, mode 0600.\n{_IF_IT_RUNS}"
     session.emit("KeyFile", {"path": str(file)}, text)
 
 
@@ -93,7 +93,7 @@ def _summary(config: FarmConfig) -> str:
 
     counts = ((config.members, "member"), (config.vips, "VIP"), (config.rules, "rule"))
     words = [f"{len(things)} {name}{'' if len(things) == 1 else 's'}" for things, name in counts]
-    summary, timing = f"Farm {config.farm}: {', '.join(words)}; this node is {config.me.name}.", config.timing
+    summary, timing = f"Cluster {config.farm}: {', '.join(words)}; this node is {config.me.name}.", config.timing
     if timing == TIMINGS["default"]:
         return summary
     return (

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl lab`: builds a whole farm on this machine, and injects faults into it."""
+"""`farmctl lab`: builds a whole cluster on this machine, and injects faults into it."""
 
 from __future__ import annotations
 
@@ -56,6 +56,18 @@ DeliveryOption = Annotated[
 
 
 @verb()
+def demo(session: Session) -> None:
+    """Build a cluster here, break it, and show what clients saw.
+
+    Three nodes in network namespaces serve one VIP: a drain, a pulled cable, a frozen farmd, a dead web server. Exit
+    0 only if every promise held. Needs root; leaves nothing behind, also after Ctrl-C.
+    """
+    from farmd.lab.demo import run
+
+    raise typer.Exit(run(json_output=session.json))
+
+
+@verb()
 def up(
     session: Session,
     name: NameOption = "lab",
@@ -88,7 +100,7 @@ def up(
     """Build the lab, or complete it. Safe to repeat.
 
     Nodes with farmd and nginx, clients, a switch between them. Commands that reach other nodes need --console: `apply`,
-    `rollback`, `rekey`, `remove`, and all with `--node`.
+    `rollback`, `node remove`, and all with `--node`.
     """
     from farmd.config.farm.values import TIMINGS
     from farmd.lab.lab import Lab
@@ -123,7 +135,7 @@ def up(
     else:
         step = f"Ask a node: farmctl lab exec --name {name} node1 farmctl status --wait"
         if not console:
-            note("farm-web does not run: for `apply`, `rekey` or `--node`, build the lab with --console")
+            note("farm-web does not run: for `apply` or `--node`, build the lab with --console")
     text = f"lab {name} is up. {step}"
     if console:
         _show_console(session, lab, text)
@@ -246,7 +258,7 @@ def thaw(session: Session, node: HostArgument, name: NameOption = "lab") -> None
 def start(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Start a node's farmd (and nginx) again.
 
-    That also brings a node back after `farmctl leave`.
+    That also brings a node back after `farmctl node leave`.
     """
     _lab(name).start(node)
     _done(session, name, "start", f"farmd on {node} is started")

@@ -1,30 +1,47 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How farmctl says what a module does: as a line of a table."""
+"""The tables of modules, their checks and mirrors."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from farmd.base.terminal import printable
 from farmd.cli.output import Style, age, table
-from farmd.operations.module_condition import fault_of
+from farmd.operations.module_condition import fault_of, state_word
 
 if TYPE_CHECKING:
-    from farmd.model.answers import ModuleData
+    from farmd.model.answers import MirrorData, ModuleData
 
-READINESS_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red"}
-MODULE_HEADS = ("MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
-
-
-def modules_table(modules: list[ModuleData], now: str, style: Style, *, with_steps: bool = True) -> str:
-    """One line a module: what it does here, since when, and what is wrong."""
-    rows = [(one["name"], *module_cells(one, now, with_step=with_steps)) for one in modules]
-    return table(("MODULE", *MODULE_HEADS), rows, style=style, colours=READINESS_COLOURS)
+_COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red", "up": "green", "init": "yellow", "down": "red"}
 
 
-def module_cells(one: ModuleData | str, now: str, *, with_step: bool) -> tuple[str, ...]:
-    """The cells below `MODULE_HEADS`. A text for `one` says why the module's state is not known."""
-    if isinstance(one, str):
-        return "mirror", "unknown", "", "", "", one
-    clients = "yes" if one["serving"] else "no"
-    fault = fault_of(one if with_step else one | {"way_out": ""})
-    return one["mode"], one["state"], one["readiness"], age(one["since"], now), clients, fault
+def modules_table(
+    placed: Iterable[tuple[str, str, ModuleData | str]], now: str, style: Style, *, with_steps: bool = True
+) -> str:
+    """One line for each (module, node, its state there). A text says why a mirror module's state is not known."""
+    rows = []
+    for name, node, data in placed:
+        if isinstance(data, str):
+            rows.append((name, node, "mirror", "unknown", "", "", "", data))
+            continue
+        state, clients = state_word(data["state"]), "yes" if data["serving"] else "no"
+        fault = fault_of(data if with_steps else data | {"way_out": ""})
+        rows.append((name, node, data["mode"], state, data["readiness"], age(data["since"], now), clients, fault))
+    head = ("MODULE", "NODE", "MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE")
+    return table(head, rows, style=style, colours=_COLOURS) if rows else ""
+
+
+def checks_table(module: ModuleData, style: Style) -> str:
+    """A module's units and VIPs, and what each of its checks has seen last."""
+    lines = [f"  {name:<9} {', '.join(module[name])}" for name in ("services", "vips") if module[name]]
+    rows = [(printable(check["resource"]), check["state"], printable(check["text"])) for check in module["checks"]]
+    if rows:
+        lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=_COLOURS)]
+    return "\n".join(lines)
+
+
+def mirrors_table(mirrors: Iterable[MirrorData]) -> str:
+    """One line a mirror."""
+    rows = [(mirror["name"], state_word(mirror["role"]), mirror["directory"], mirror["why"]) for mirror in mirrors]
+    return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows) if rows else ""

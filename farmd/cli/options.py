@@ -6,15 +6,16 @@ from __future__ import annotations
 import inspect
 import platform
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperCommand
 
 from farmd.cli.output import note
 from farmd.cli.session import ALL, VERBS, Session, on_all
-from farmd.cli.waiting import Waiting
+from farmd.cli.waiting import Waiting, spelled_out
 from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
 from farmd.model.rules import Affinity
 
@@ -54,12 +55,17 @@ LastNodeOption = Annotated[
 CheckTimeoutOption = Annotated[
     int, typer.Option("--check-timeout", metavar="SECONDS", min=0, help="How long a node's checks get to pass")
 ]
+ConfigOption = Annotated[
+    Path,
+    typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml; its folder has the modules"),
+]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")]
 
 
-def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) -> None:
-    """Add a verb to `app`, with the global options beside its own. `listing`: its name and the like, for Typer.
+def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[str] = (), **listing: Any) -> None:
+    """Add a verb to `app`, with the global options beside its own.
 
+    `implied`: options that it always gets. `listing`: its name and the like, for Typer.
     A parameter of the function (such as `timeout`) replaces the global option of that name. Everyday verbs name `typer`
     in their annotations without importing it, so this function supplies that name.
     """
@@ -71,10 +77,14 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
     settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
     in_turn = settings.pop("in_turn", False)
-    if waiting:
-        settings["cls"] = waiting.command_class()
+    bare_s = settings.pop("bare_s", {}) | ({"--wait": waiting.limit_s} if waiting else {})
+
+    class VerbCommand(TyperCommand):
+        def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+            return super().parse_args(ctx, spelled_out(ctx, [*implied, *args], bare_s))
+
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
-        added = [one.replace(annotation=_HiddenNode) if one.name == "node" else one for one in added]
+        added = [option.replace(annotation=_HiddenNode) if option.name == "node" else option for option in added]
 
     def run(**arguments: Any) -> None:
         session = (arguments["context"] if "context" in taken else arguments.pop("ctx")).obj
@@ -86,7 +96,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
         if waiting:
             arguments = waiting.arguments(arguments)
         if session.node == ALL and not in_turn:
-            on_all(session, lambda one: function(one, **arguments))
+            on_all(session, lambda on_node: function(on_node, **arguments))
         else:
             function(session, **arguments)
 
@@ -95,14 +105,14 @@ def add_verb(app: typer.Typer, function: Callable[..., None], **listing: Any) ->
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     run.__doc__ = function.__doc__
-    app.command(**settings)(run)
+    app.command(cls=VerbCommand, **settings)(run)
 
 
 def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """At a terminal, confirm `--accept first`: on the wrong server it replaces the only data by an empty replica."""
+    """At a terminal, confirm `--accept first`: on the wrong node it replaces the only data by an empty replica."""
     if accept == "first" and not yes and sys.stdin.isatty():
         here = session.node or platform.node()
-        agree(f"{here}'s files of {what} replace the other server's. Go on?")
+        agree(f"{here}'s files of {what} replace the other node's. Go on?")
 
 
 def promotion(accept: str, *, force: bool) -> dict[str, Any]:
@@ -160,6 +170,7 @@ def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
     return Affinity.CLIENT_IP if has_sessions else Affinity.CLIENT_IP_PORT
 
 
+ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
 NodeArgument = Annotated[str, typer.Argument(metavar="NODE", help="A node's name")]
 
 _CONTEXT = inspect.Parameter("ctx", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)

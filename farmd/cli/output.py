@@ -95,8 +95,8 @@ def warn(warnings: Sequence[str]) -> None:
 
 
 def say_json(value: Any, *, stream: bool = False) -> None:
-    """JSON: indented when it is the whole output, one line when it is part of a stream."""
-    say(json.dumps(value, ensure_ascii=False, indent=None if stream else 2))
+    """JSON: indented when it is the whole output, one line when it is part of a stream or of several nodes' answers."""
+    say(json.dumps(value, ensure_ascii=False, indent=None if stream or _captured.get() is not None else 2))
 
 
 def table(

@@ -72,7 +72,7 @@ def promote(
 
 def _is_standalone_mirror(session: Session, name: str) -> bool:
     client = session.client()
-    with suppress(Refused):  # A server outside of a cluster has no modules, and refuses the question.
+    with suppress(Refused):  # A node outside of a cluster has no modules, and refuses the question.
         if any(one["name"] == name for one in client.modules().data["modules"]):
             return False
     try:

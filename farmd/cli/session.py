@@ -19,6 +19,7 @@ from farmd.operations.progress import Progress, Steps, run, wait_until
 
 if TYPE_CHECKING:
     from farmd.client import Answer, Client
+    from farmd.model.answers import FarmStatus
 
 T = TypeVar("T")
 V = TypeVar("V", bound=Callable[..., None])
@@ -26,7 +27,7 @@ V = TypeVar("V", bound=Callable[..., None])
 _START_S = 10.0
 
 ALL = "all"
-"""`--node all`: every member."""
+"""`--node all`: every node."""
 
 VERBS: dict[Callable[..., None], dict[str, Any]] = {}
 """For each verb: its settings for Typer, and whether it takes `--node`."""
@@ -72,12 +73,6 @@ class Session(Clients):
         wait_for_start(self.socket)
         return Clients.client(self)
 
-    def names(self) -> list[str]:
-        """The names of the cluster's nodes and modules, and of this node's mirrors."""
-        status = self.client().status().data
-        things = (*status["members"], *status.get("modules", ()), *status.get("mirrors", ()))
-        return list(dict.fromkeys([*(thing["name"] for thing in things), *status.get("pairs", ())]))
-
     def follow(self, steps: Steps[T], *, stream: bool = False) -> T:
         """Carry an operation out, and print its progress. `stream`: --json prints several answers, one a line."""
 
@@ -89,13 +84,13 @@ class Session(Clients):
 
         return run(steps, show)
 
-    def show(self, answer: Answer[Any], text: str, *, stream: bool = False) -> None:
-        """Say `text` after the answer's warnings; with --json, the answer as it came."""
+    def show(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
+        """Say `text`, by default the answer's own, after the answer's warnings; with --json, the answer as it came."""
         if self.json:
             say_json(answer.raw, stream=stream)
         else:
             warn(answer.warnings)
-            say(text)
+            say(answer.data["text"] if text is None else text)
 
     def emit(self, kind: str, data: Mapping[str, Any], text: str, node: str = "") -> None:
         """Say `text`; with --json, `data` in the form of the API's answers."""
@@ -107,6 +102,14 @@ class Session(Clients):
     def done(self, text: str, node: str = "") -> None:
         """Say what was done."""
         self.emit("Operation", {"accepted": True, "text": text}, text, node)
+
+
+def names_in(status: FarmStatus) -> list[str]:
+    """The names of a cluster's nodes and services, and of the answering node's modules, mirrors and shared paths."""
+    names = [thing["name"] for thing in (*status["members"], *status.get("modules", ()), *status.get("mirrors", ()))]
+    names += [*status.get("pairs", ()), *(rule["group"] for rule in status["rules"])]
+    names += [path["path"] for sync in status.get("sync", ()) for path in sync["paths"]]
+    return list(dict.fromkeys(names))
 
 
 def amended(answer: Answer[T], **data: Any) -> Answer[T]:
@@ -135,9 +138,9 @@ def _is_unit_active() -> bool:
 def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     """Mark a function as a verb. Its first parameter is a Session. `command_table` names and lists it.
 
-    `any_node`: the verb takes `--node`. Verbs without it need files or rights of this server.
+    `any_node`: the verb takes `--node`. Verbs without it need files or rights of this node.
     `one_node`: it refuses `--node all`. `in_turn`: it carries `--node all` out itself.
-    A parameter `wait` becomes the options of `farmd.cli.waiting`.
+    A parameter `wait` becomes the options of `farmd.cli.waiting`. `bare_s`: the value of an option that has none.
     """
 
     def note_settings(function: V) -> V:
@@ -148,7 +151,7 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
 
 
 def on_all(session: Session, verb: Callable[[Session], None]) -> None:
-    """Run `verb` for every member at once, and print the outputs in the order of the members.
+    """Run `verb` for every node at once, and print the outputs in the order of the members.
 
     Raises the first FarmError when all members are done. Further errors are printed. A member that lacks a module, as a
     witness does, fails the command only if all members lack it.
@@ -161,7 +164,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
         raise NO_NODES_TO_ASK.error()
 
-    def one(name: str) -> tuple[list[Piece], FarmError | None]:
+    def on_member(name: str) -> tuple[list[Piece], FarmError | None]:
         with captured() as pieces:
             try:
                 verb(session.on(name))
@@ -172,7 +175,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     first: FarmError | None = None
     lacking = 0
     with ThreadPoolExecutor(len(names)) as workers:
-        for name, (pieces, error) in zip(names, workers.map(one, names), strict=True):
+        for name, (pieces, error) in zip(names, workers.map(on_member, names), strict=True):
             note(session.style(f"-- {name}", "bold"))
             replay(pieces)
             if isinstance(error, NotFound) and _lacks_module(error):

@@ -1,16 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`--wait [SECONDS]` and `--no-wait`, alike for every command that waits."""
+"""`--wait [SECONDS]` and `--no-wait`, alike for every command that waits, and units in all options of seconds."""
 
 from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperCommand
+
+from farmd.config.durations import seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +27,7 @@ class Waiting:
     @classmethod
     def of(cls, parameters: Sequence[inspect.Parameter]) -> Waiting | None:
         """How the verb with these parameters waits; None if it does not."""
-        defaults = {one.name: one.default for one in parameters}
+        defaults = {parameter.name: parameter.default for parameter in parameters}
         if "wait" not in defaults:
             return None
         return cls(defaults.get("wait_duration", defaults["wait"]), is_switch="wait_duration" in defaults)
@@ -54,38 +56,35 @@ class Waiting:
         duration_s = wait_s if given["wait_duration"] is None else given["wait_duration"]
         return given | {"wait": bool(given["wait"]), "wait_duration": duration_s}
 
-    def spelled_out(self, words: Sequence[str], with_value: Collection[str]) -> Iterator[str]:
-        """Give `--wait` its number: the option parser knows no optional values. `with_value`: the other options."""
-        is_value = False
-        for index, word in enumerate(words):
-            if is_value:
-                yield word
-            elif word == "--":
-                yield from words[index:]
-                return
-            elif word == "--no-wait":
-                yield "--wait=0"
-            elif word == "--wait" and not _is_number("".join(words[index + 1 : index + 2])):
-                yield f"--wait={self.limit_s}"
-            else:
-                yield word
-            is_value = not is_value and word in with_value
 
-    def command_class(self) -> type[TyperCommand]:
-        """The class that parses the verb's command line."""
-        spelled_out = self.spelled_out
+def spelled_out(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:
+    """Return a command's `words` as Typer can read them: it knows neither units nor optional values.
 
-        class WaitingCommand(TyperCommand):
-            def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-                options = (one for one in self.params if not getattr(one, "is_flag", True) and one.name != "wait")
-                return super().parse_args(ctx, list(spelled_out(args, {name for one in options for name in one.opts})))
-
-        return WaitingCommand
+    An option of SECONDS may have a unit, as in `--within 5m`. Those in `bare_s` get that value if they have none.
+    """
+    options = (option for option in context.command.params if not getattr(option, "is_flag", True))
+    metavars = {name: option.metavar or "" for option in options for name in option.opts}
+    result, rest = [], list(words)
+    while rest and rest[0] != "--" and (context.allow_interspersed_args or rest[0].startswith("-")):
+        word = rest.pop(0)
+        name, equals, value = word.partition("=")
+        if word == "--no-wait" and "--wait" in bare_s:
+            result.append("--wait=0")
+        elif word in bare_s and not (rest and _in_seconds(rest[0])):
+            result.append(f"{word}={bare_s[word]}")
+        elif name in metavars and (equals or rest):
+            value = value if equals else rest.pop(0)
+            result += [name, (_in_seconds(value) or value) if "SECONDS" in metavars[name] else value]
+        else:
+            result.append(word)
+    return result + rest
 
 
-def _is_number(word: str) -> bool:
-    try:
-        float(word)
-    except ValueError:
-        return False
-    return True
+def _in_seconds(text: str) -> str:
+    """`90` for `90` or `1m30s`; "" if `text` is no duration."""
+    with suppress(ValueError):
+        float(text)
+        return text
+    with suppress(ValueError):
+        return str(seconds(text, "ms")).removesuffix(".0")
+    return ""

@@ -11,6 +11,13 @@ from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
 
+_WORDS = {"PRIM": "PRIMARY", "SECOND": "STANDBY", "secondary": "STANDBY"}
+
+
+def state_word(state: str) -> str:
+    """A module's state or a mirror's role, as people read it. JSON has the released values."""
+    return _WORDS.get(state, state.upper())
+
 
 def fault_of(module: ModuleData) -> str:
     """What is wrong with a module, or nothing."""
@@ -25,9 +32,9 @@ def condition(module: ModuleData) -> str:
         return f"{module['name']} {fault_of(module)}"
     more = fault_of(module)
     if not more and (module["state"], module["readiness"]) == ("ALONE", "Ready"):
-        more = "it runs on this server"
-        more += ", and its other server has no current replica yet" if module["mode"] == "mirror" else " only"
-    return f"{module['name']} is {module['state']} ({module['readiness']}){f': {more}' if more else ''}"
+        more = "it runs on this node"
+        more += ", and its other node has no current replica yet" if module["mode"] == "mirror" else " only"
+    return f"{module['name']} is {state_word(module['state'])} ({module['readiness']}){f': {more}' if more else ''}"
 
 
 def start_failure(module: ModuleData) -> str:

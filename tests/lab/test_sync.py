@@ -100,7 +100,7 @@ def test_farmctl_publishes_refuses_and_rolls_back_and_moves_no_client(farm):
     assert "rollback to 1" in must(farm, "node1", "sync", "history")
     assert must(farm, "node1", "sync", "status").count("3  current") == 3
     farm.wait("all know it", lambda: farm.status("node1")["sync"][0]["nodes"] == dict.fromkeys(NODES, 3))
-    assert "FILES" in must(farm, "node1", "status", "--wait", "--wait-duration", "20")
+    assert "VERSION" in must(farm, "node1", "status", "--verbose", "--wait", "--wait-duration", "20")
     assert farm.status("node1")["view"]["epoch"] == epoch
 
 

@@ -107,14 +107,14 @@ def test_programs_on_all_servers_reach_it_wherever_it_runs(lab: Lab) -> None:
 def test_the_third_server_shows_the_database_and_a_standby_that_is_stopped(lab: Lab) -> None:
     def shows(*words: str) -> None:
         def is_shown() -> bool:
-            said = " ".join(database.must(lab, "node3", "farmctl", "status").split())
+            said = " ".join(database.must(lab, "node3", "farmctl", "status", "db").split())
             return all(one in said for one in words)
 
         Farm(lab).wait(f"node3 shows {words}", is_shown, seconds=60)
 
     here = primary(lab)
     there = other(here)
-    shows(f"db {here} mirror PRIM Ready", f"db {there} mirror SECOND Ready")
+    shows(f"db {here} mirror PRIMARY Ready", f"db {there} mirror STANDBY Ready")
     assert f"farmctl --node {here} switchover db" in lab.server("node3").run(["farmctl", "module", "swap", "db"]).stderr
     database.must(lab, there, "farmctl", "module", "stop", "db")
     shows("NOT HEALTHY", f"db is stopped on {there}, so it would not take over")

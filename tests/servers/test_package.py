@@ -57,7 +57,7 @@ def test_an_installed_server_is_healthy_and_in_no_farm(lab: Lab) -> None:
     server = lab.server("node1")
 
     assert server.run(["systemctl", "is-system-running"]).stdout == "running\n"
-    Farm(lab).wait("it is healthy", lambda: "in no farm: healthy" in server.run(["farmctl", "status"]).stdout)
+    Farm(lab).wait("it is healthy", lambda: "is in no cluster\n" in server.run(["farmctl", "status"]).stdout)
     assert server.run(["sh", "-c", "command -v cc gcc clang pip"]).stdout == ""
 
 

@@ -228,11 +228,11 @@ class Served:
             assert self._thread.is_alive()
             self._thread.join(0.005)
 
-    def append(self, kind: str, text: str) -> None:
+    def append(self, kind: str, text: str, **data: str) -> None:
         done = threading.Event()
 
         def call() -> None:
-            self.backend.log.append(kind, text, {"node": "node1"})
+            self.backend.log.append(kind, text, data or {"node": "node1"})
             done.set()
 
         self.loop.call_soon_threadsafe(call)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl backup` and `restore`: the cluster's settings and keys, for the day when all servers are lost."""
+"""`farmctl cluster backup` and `restore`: the cluster's settings and keys, for the day when all nodes are lost."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def backup(
 ) -> None:
     """Write settings, modules, keys and accounts into FILE.
 
-    FILE must not exist yet. Whoever has FILE can act as any server of the cluster. It has no data of applications.
+    FILE must not exist yet. Whoever has FILE can act as any node of the cluster. It has no data of applications.
     """
     from farmd.base.clock import utc_text
     from farmd.config.farm import reader
@@ -52,7 +52,7 @@ def backup(
         with suppress(FileNotFoundError):
             others[name] = place.read_text()
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
-    text = f"{file} has the configuration, modules, keys and accounts of farm {config.farm}. "
+    text = f"{file} has the configuration, modules, keys and accounts of cluster {config.farm}. "
     text += "Store the file outside of the cluster."
     session.emit("Backup", {"path": str(file)}, text)
 
@@ -60,13 +60,15 @@ def backup(
 @verb()
 def restore(
     session: Session,
-    file: Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The file that `farmctl backup` wrote")],
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", readable=False, help="The file that `farmctl cluster backup` wrote")
+    ],
 ) -> None:
-    """Make this server a member again, from a backup.
+    """Bring this node back, from a backup.
 
-    Use this command when no server of the cluster is left. Run it on each new server. The new server must have the
-    address of an old server, and takes the place of that old server. If a server of the cluster is left, run `farmctl
-    replace` there instead.
+    Use this command when no node of the cluster is left. Run it on each new node. The new node must have the
+    address of an old node, and takes the place of that old node. If a node of the cluster is left, run `farmctl
+    node replace` there instead.
     """
     from farmd.base.files.durable import replace_file
     from farmd.config.farm import reader
@@ -97,6 +99,6 @@ def restore(
             replace_file(place, others[other].encode(), mode=mode, group=place.parent.stat().st_gid)
     start_units()
     session.done(
-        f"{name} is a member again; the farm serves as soon as all its servers have started: see `farmctl status`",
+        f"{name} is a member again; the cluster serves as soon as all its nodes have started: see `farmctl status`",
         node=name,
     )

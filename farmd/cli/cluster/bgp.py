@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl bgp`: the configuration with which FRR or BIRD announces this node's VIPs."""
+"""`farmctl node bgp`: the configuration with which FRR or BIRD announces this node's VIPs."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ class Peering:
 def bgp(
     session: Session,
     daemon: Annotated[
-        RoutingDaemon, typer.Argument(metavar="DAEMON", help="The routing daemon on this server: frr or bird")
+        RoutingDaemon, typer.Argument(metavar="DAEMON", help="The routing daemon on this node: frr or bird")
     ],
-    local_as: Annotated[int, typer.Option("--as", metavar="NUMBER", min=1, max=_MAX_AS, help="This server's AS")],
+    local_as: Annotated[int, typer.Option("--as", metavar="NUMBER", min=1, max=_MAX_AS, help="This node's AS")],
     routers: Annotated[
         list[str],
         typer.Option("--router", metavar="ADDRESS", help="A neighbouring router; repeat it, also for IPv6"),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl certificate`: installs the certificate that the console presents when a URL has a host name."""
+"""`farmctl cluster certificate`: installs the certificate that the console presents when a URL has a host name."""
 
 from __future__ import annotations
 
@@ -21,10 +21,9 @@ def certificate(
 ) -> None:
     """Give the console a certificate that browsers know.
 
-    With `--node all` every server gets the certificate. The console uses it when the URL has a host name.
+    With `--node all` every node gets the certificate. The console uses it when the URL has a host name.
     """
     from farmd.config.toml_text import read_text
 
     texts = [read_text(file, "Name another one.") for file in (chain, key)]
-    answer = session.client().install_certificate(*texts)
-    session.show(answer, answer.data["text"])
+    session.show(session.client().install_certificate(*texts))

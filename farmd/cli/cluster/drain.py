@@ -35,7 +35,7 @@ def drain(
     passes a connection on, as for a container, its client notices that only at its next packet, and farmd does not
     report that cut. Behind an outside load balancer farmd resets nothing.
 
-    Prints how many are left as their number falls. To cut them sooner, run `farmctl leave --within SECONDS` on NODE.
+    Prints how many are left as their number falls. To cut them sooner, run `farmctl node leave NODE --within SECONDS`.
 
     If NODE was cut off earlier, or its engine has died, the count may include connections whose clients are gone.
     On NODE, `ss -K -t state established src VIP` ends them, but also cuts those that still work.
@@ -78,6 +78,7 @@ def undrain(
 @verb(any_node=True)
 def leave(
     session: Session,
+    name: Annotated[str | None, typer.Argument(metavar="[NODE]", help="[default: this node]")] = None,
     force: Annotated[bool, typer.Option("--force", help="Even if nobody would serve without it")] = False,
     within: Annotated[
         int,
@@ -88,11 +89,11 @@ def leave(
     wait: float = math.inf,
     for_shutdown: Annotated[bool, typer.Option("--for-shutdown", hidden=True)] = False,
 ) -> None:
-    """Take this node out of service until it is undrained or restarted.
+    """Take a node out of service until it is undrained or restarted.
 
     The node gives its clients to the other nodes, and stops serving. The node comes back with `farmctl undrain NODE`, a
     restart of farmd or a reboot. `farmctl drain` keeps new clients away also after a reboot.
-    To take the node out for good, run `farmctl remove` on another node.
+    To take the node out for good, run `farmctl node remove` on another node.
 
     To cut no connection, first run `farmctl drain`, which gives connections an hour to end. farmd refuses to
     leave if the other nodes could not go on: too few of them vote, or none of them serves. If that happens while this
@@ -102,6 +103,7 @@ def leave(
     A `drain_deadline_s` that is shorter than --within cuts the connections sooner.
     If all other nodes are drained, this node takes new clients until it leaves.
     """
+    session = session.override(node=name)
     if for_shutdown:  # `drain-before-shutdown`
         session.follow(leave_for_shutdown(session, within), stream=True)
     else:

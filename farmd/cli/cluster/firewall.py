@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl firewall`, and the question with which `init`, `join` and `module add` offer to open ports."""
+"""`farmctl node firewall`, and the question with which `init`, `join` and `module add` offer to open ports."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import typer
 
 from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.options import ConfigOption
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.host import FIREWALL_FAILED
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 _QUESTION = "Open these ports?"
 FirewallYes = Annotated[bool, typer.Option("--yes", "-y", help="Open ports in the firewall without asking")]
 Examine = Callable[[bool], "FirewallData"]
-"""Looks at the firewall of one server, and opens its ports if the argument is true."""
+"""Looks at the firewall of one node, and opens its ports if the argument is true."""
 
 
 @verb()
@@ -41,12 +42,12 @@ def firewall(
             help="Another address or network that needs the cluster's ports, such as a witness's; repeatable",
         ),
     ] = None,
-    config: Annotated[Path, typer.Option("--config", help="The farm.toml")] = DEFAULT_CONFIG,
+    config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Show or open the ports that this server's firewall closes.
+    """Show or open the ports that this node's firewall closes.
 
     farmd knows firewalld, ufw and plain nftables. It opens the ports of services for everybody, the cluster's own ports
-    for this server's network, and a mirror's port for its other node. Each is opened only on the interface by which
+    for this node's network, and a mirror's port for its other node. Each is opened only on the interface by which
     its traffic comes. It closes nothing. Needs root, but no farmd.
     """
     from farmd.config.farm import reader
@@ -75,11 +76,11 @@ def _network(text: str) -> Network:
 def _report(data: FirewallData) -> str:
     if not data["firewall"]:
         return (
-            "Neither firewalld, ufw nor nftables closes ports by default on this server.\n"
+            "Neither firewalld, ufw nor nftables closes ports by default on this node.\n"
             "farmd leaves rules that drop single ports alone: see `nft list ruleset` and `iptables-save`."
         )
     if not data["closed"]:
-        return f"{data['firewall']} has a rule for each port that this server needs."
+        return f"{data['firewall']} has a rule for each port that this node needs."
     if data["opened"]:
         return f"Opened in {data['firewall']}:{_lines(data['closed'])}\n{data['remark']}".rstrip()
     return f"{data['firewall']} closes:{_lines(data['closed'])}\nWith --open, farmctl runs:{_lines(data['commands'])}"
@@ -90,10 +91,10 @@ def _lines(lines: Sequence[str]) -> str:
 
 
 def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUESTION) -> bool:
-    """Offer to open these ports on this server. Returns whether a person has agreed."""
+    """Offer to open these ports on this node. Returns whether a person has agreed."""
     from farmd.host.firewall import control
 
-    return offer({"this server": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question)
+    return offer({"this node": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question)
 
 
 def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) -> None:
@@ -155,7 +156,9 @@ def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTIO
         for name, data in closed.items():
             note(f"{data['firewall']} on {name} closes:{_lines(data['closed'])}")
         if not (sys.stdin.isatty() and typer.confirm(question, default=True, err=True)):
-            note("farmctl: they stay closed. To open them, add --yes, or run `farmctl firewall --open` there later")
+            note(
+                "farmctl: they stay closed. To open them, add --yes, or run `farmctl node firewall --open` there later"
+            )
             return False
     for name, data in on_each(list(servers), True).items():
         note(f"opened in {data['firewall']} on {name}:{_lines(data['closed'])}\n{data['remark']}".rstrip())

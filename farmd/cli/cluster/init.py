@@ -22,6 +22,7 @@ from farmd.cli.cluster.firewall import FirewallYes, offer_here
 from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.config import spellings
 from farmd.config.farm.values import Delivery
 from farmd.findings.catalogue.changes import SWITCH_DOES_NOT_FLOOD
 from farmd.findings.catalogue.founding import (
@@ -59,7 +60,7 @@ if TYPE_CHECKING:
 _UNITS_S = 30
 OwnAddress = Annotated[
     str | None,
-    typer.Option("--address", metavar="ADDRESS", help="Where the other servers reach this one, if it has several"),
+    typer.Option("--address", metavar="ADDRESS", help="Where the other nodes reach this one, if it has several"),
 ]
 
 
@@ -68,7 +69,7 @@ def init(
     session: Session,
     vip: Annotated[
         str | None,
-        typer.Option("--vip", metavar="ADDRESS", help="The address that the servers will share; a module can bring it"),
+        typer.Option("--vip", metavar="ADDRESS", help="The address that the nodes will share; a module can bring it"),
     ] = None,
     port: Annotated[
         list[str] | None,
@@ -86,7 +87,7 @@ def init(
         typer.Option(
             "--timing",
             metavar="NAME",
-            help="How soon a silent server counts as failed: default (0.5 s), fast (0.3 s), fastest (0.06 s), "
+            help="How soon a silent node counts as failed: default (0.5 s), fast (0.3 s), fastest (0.06 s), "
             "or slow (5 s) for virtual machines that pause",
         ),
     ] = "default",
@@ -98,7 +99,7 @@ def init(
         typer.Option(
             "--delivery",
             help="How clients reach the nodes; external: a load balancer or a provider's router picks the node. "
-            "By default, what fits this server's network",
+            "By default, what fits this node's network",
         ),
     ] = None,
     on_host: Annotated[
@@ -108,10 +109,10 @@ def init(
     own_address: OwnAddress = None,
     affinity: AffinityOption = None,
 ) -> None:
-    """Make this server the first one of a new cluster.
+    """Make this node the first one of a new cluster.
 
-    Checks the server, writes /etc/farmd, offers to open ports in the firewall, starts farmd, and prints the line that
-    lets the next server in. To undo it, run `systemctl stop farmd farm-engine farm-web farm-drain` and
+    Checks the node, writes /etc/farmd, offers to open ports in the firewall, starts farmd, and prints the line that
+    lets the next node in. To undo it, run `systemctl stop farmd farm-engine farm-web farm-drain` and
     `farmd --purge`, and move /etc/farmd/farm.toml away.
     """
     from farmd.config.farm.values import TIMINGS
@@ -150,7 +151,7 @@ def init(
         text = _first_text(name, me, address, ports, place.delivery, chosen)
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
     founding.write(founding.FOLDER, files, me.name, me.address)
-    note(f"this server is {me.name} at {me.address}; its files are in {founding.FOLDER}")
+    note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
     _examine()
     _offer_ports(yes=yes)
     _start(session, me.name)
@@ -168,9 +169,9 @@ def init(
 
 @verb(any_node=True)
 def invite(session: Session, alone: AloneOption = False) -> None:
-    """Print the command that lets one more server join. That command works once, for ten minutes.
+    """Print the command that lets one more node join. That command works once, for ten minutes.
 
-    With --alone this server goes on without the servers that it cannot reach. Make sure that those servers are off.
+    With --alone this node goes on without the nodes that it cannot reach. Make sure that those nodes are off.
     """
     if alone:
         session.follow(give_up_lost(session))
@@ -181,7 +182,7 @@ def invite(session: Session, alone: AloneOption = False) -> None:
 @verb()
 def join(
     session: Session,
-    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of any server of the cluster")],
+    address: Annotated[str, typer.Argument(metavar="ADDRESS", help="The address of any node of the cluster")],
     token: Annotated[
         str,
         typer.Argument(
@@ -189,17 +190,17 @@ def join(
         ),
     ],
     witness: Annotated[
-        bool, typer.Option("--witness", help="This server only votes and serves no clients; it may be a small machine")
+        bool, typer.Option("--witness", help="This node only votes and serves no clients; it may be a small machine")
     ] = False,
     yes: FirewallYes = False,
     own_address: OwnAddress = None,
 ) -> None:
-    """Let this server join the cluster of ADDRESS.
+    """Let this node join the cluster of ADDRESS.
 
-    The cluster serves its clients meanwhile. First both servers check that they can work together. Nothing changes
+    The cluster serves its clients meanwhile. First both nodes check that they can work together. Nothing changes
     before that check has passed, except that farmctl offers to open ports in the firewall, and installs its units
-    after pipx. To undo the join, run `farmctl remove NODE` on another server. A cluster of two servers and a witness
-    goes on when either server fails.
+    after pipx. To undo the join, run `farmctl node remove NODE` on another node. A cluster of two nodes and a witness
+    goes on when either node fails.
     """
     from farmd import __version__
     from farmd.doctor import ask_host, examine, host
@@ -240,13 +241,13 @@ def join(
     name, revision = got["name"], Revision.unpack(got["revision"])
     founding.write(founding.FOLDER, revision.files, name, own)
     RevisionArchive(_written().state_dir).add(revision)
-    note(f"this server is {name} at {own}, and belongs to the cluster {got['farm']} now")
+    note(f"this node is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _offer_ports(yes=yes)
     _start(session, name)
     session.follow(warn_of_missing_vote(session))
     missing = _missing_service(session)
     does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
-    session.done(f"{name} {does}. See `farmctl status`; let another server in with `farmctl invite`.", node=name)
+    session.done(f"{name} {does}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
 
 
 def _written() -> FarmConfig:
@@ -261,7 +262,7 @@ def _written() -> FarmConfig:
 def _parse_address(text: str | None, invalid: FindingKind) -> Address | None:
     """The value of an option, if it is given. Raises BadRequest."""
     try:
-        return None if text is None else ip_address(text)
+        return None if text is None else ip_address(spellings.address(text) or text)
     except ValueError as error:
         raise invalid.error(text=repr(text)) from error
 
@@ -281,11 +282,11 @@ def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
 def _is_member_already(
     session: Session, address: Address | None, ports: Iterable[ServicePorts] = (), *, farm: str = ""
 ) -> bool:
-    """Whether this server is already in the cluster that has `address`, as when a playbook runs again.
+    """Whether this node is already in the cluster that has `address`, as when a playbook runs again.
 
     Without an address, the cluster is known by its name `farm`.
     An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
-    Raises Refused if the cluster does not serve `ports`, or has removed this server.
+    Raises Refused if the cluster does not serve `ports`, or has removed this node.
     """
 
     try:
@@ -305,7 +306,7 @@ def _is_member_already(
         status = session.client().status().data
     if status is not None and status["farm"] == farm:
         for problem in status["problems"]:
-            if problem.get("explains_all"):  # The cluster has removed this server.
+            if problem.get("explains_all"):  # The cluster has removed this node.
                 raise SERVER_WAS_REMOVED.error(me=name, cause=problem["text"], remedy=problem["next_step"])
         session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
         return True
@@ -315,9 +316,9 @@ def _is_member_already(
 
 
 def invitation(data: Mapping[str, str]) -> str:
-    """The text that shows the `farmctl join` command for a new server."""
+    """The text that shows the `farmctl join` command for a new node."""
     line = f"farmctl join {data['address']} {data['token']}"
-    return f"To let another server join, run this line on it within ten minutes:\n\n    {line}\n"
+    return f"To let another node join, run this line on it within ten minutes:\n\n    {line}\n"
 
 
 def _first_text(
@@ -328,18 +329,18 @@ def _first_text(
     delivery: Delivery | None = None,
     affinity: Affinity | None = None,
 ) -> str:
-    """The farm.toml of the first server of nodes that share a link. Without `delivery`, one that its network allows."""
+    """The farm.toml of the first of nodes that share a link. Without `delivery`, one that its network allows."""
     from farmd.config.farm import reader
     from farmd.joining import farm_text, founding, frames
 
     is_ipv4 = (vip or ip_address(me.address)).version == 4
     router = founding.gateway() if is_ipv4 else None
     if router is None:
-        why = "this server has no default route" if is_ipv4 else f"the {'VIP' if vip else 'address'} is an IPv6 address"
+        why = "this node has no default route" if is_ipv4 else f"the {'VIP' if vip else 'address'} is an IPv6 address"
         note(
-            f"{why}, so farm.toml has no `gateway`: if one of two servers fails, the other server stops serving, too. "
-            "Before the second server joins, set `gateway` there to your router's address, and run `farmctl apply`. "
-            "Or let a third server join"
+            f"{why}, so farm.toml has no `gateway`: if one of two nodes fails, the other node stops serving, too. "
+            "Before the second node joins, set `gateway` there to your router's address, and run `farmctl apply`. "
+            "Or let a third node join"
         )
     text = farm_text.first(farm, me, vip, ports, router, affinity=affinity)
     if delivery not in (None, Delivery.FLOOD):
@@ -348,7 +349,7 @@ def _first_text(
         return text
     if delivery is Delivery.FLOOD:
         raise SWITCH_DOES_NOT_FLOOD.error(delivery=delivery, me=me.name, frames="unknown unicast")
-    note('this network does not bring every client to every server, so farm.toml has delivery = "directed"')
+    note('this network does not bring every client to every node, so farm.toml has delivery = "directed"')
     return farm_text.with_delivery(text, Delivery.DIRECTED)
 
 
@@ -362,7 +363,7 @@ def _external_text(
     *,
     on_host: bool,
 ) -> str:
-    """The farm.toml of the first server in delivery external.
+    """The farm.toml of the first node in delivery external.
 
     It names no gateway: a provider's gateway answers on both sides of a partition, so both sides would serve.
     """
@@ -402,7 +403,7 @@ def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> s
 
 
 def _examine() -> None:
-    """Run the doctor's checks. If this server cannot serve, remove the new files and raise Refused."""
+    """Run the doctor's checks. If this node cannot serve, remove the new files and raise Refused."""
     from farmd.doctor import examine
     from farmd.joining import founding
 
@@ -414,7 +415,7 @@ def _examine() -> None:
 
 
 def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
-    """Raises Refused if a finding says that this server cannot serve."""
+    """Raises Refused if a finding says that this node cannot serve."""
     from farmd.doctor.finding import Level
 
     for finding in findings:
@@ -429,14 +430,14 @@ def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
 
 
 def _offer_ports(*, yes: bool) -> None:
-    """Offer to open all ports that this server's farm.toml needs."""
+    """Offer to open all ports that this node's farm.toml needs."""
     from farmd.host.firewall import needs
 
     offer_here(needs.of_config(_written()), yes=yes)
 
 
 def _missing_service(session: Session) -> str:
-    """A text about the first service that does not run on this server yet, with the next step; else ""."""
+    """A text about the first service that does not run on this node yet, with the next step; else ""."""
     services = session.client().status().data.get("services", ())
     return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
 
@@ -451,7 +452,7 @@ def start_units() -> None:
     """Restart farmd (which starts the engine), farm-web and farm-drain. Raises FarmError."""
     # One command for all units: systemd then restarts all of them even if farmctl is interrupted.
     command = ["systemctl", "restart", "farmd", "farm-web", "farm-drain"]
-    with suppress(TimeoutError):  # The server is busy; systemd goes on starting the units.
+    with suppress(TimeoutError):  # The node is busy; systemd goes on starting the units.
         if failure := programs.run(command, _UNITS_S).failure:
             raise UNITS_DO_NOT_START.error(said=failure)
     note("farmd starts")
@@ -471,7 +472,7 @@ def _start(session: Session, name: str) -> None:
 
 
 def announce_changes(config: FarmConfig) -> None:
-    """Say what farmd's first start does to this server's network, before a person's session stalls."""
+    """Say what farmd's first start does to this node's network, before a person's session stalls."""
     from farmd.doctor.link import attach_interrupts
     from farmd.host.net import interfaces
     from farmd.host.vips import setup
@@ -484,12 +485,10 @@ def announce_changes(config: FarmConfig) -> None:
         changes = [f"attaches its filter to {link.name} (XDP and tc)" for link in filtered]
         changes += ["adds the nftables table `inet farmd`"] * config.filters + setup.planned(config, links)
         if changes:
-            note(f"On this server farmd {'; '.join(changes)}. `farmctl leave` or removing the package undoes that")
+            note(f"On this node farmd {'; '.join(changes)}. `farmctl node leave` or removing the package undoes that")
         for link in filtered:
             if attach_interrupts(link, config.attach_mode):
-                note(
-                    f"{link.driver} may restart {link.name} for that: this server's network may stall for some seconds"
-                )
+                note(f"{link.driver} may restart {link.name} for that: this node's network may stall for some seconds")
 
 
 def _web_listens(address: str) -> bool:

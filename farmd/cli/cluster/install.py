@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl install` and `uninstall`: for a farmd that has come from pipx or pip, and not from a package."""
+"""`farmctl node install` and `uninstall`: for a farmd that has come from pipx or pip, and not from a package."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def install(session: Session) -> None:
     """After pipx or pip: install what the package would.
 
     Copies this farmd to /usr/lib/farmd, and sets up its systemd units, its group and its folders. `init` and `join` do
-    that by themselves. Run it after `pipx reinstall`, on one server after the other: no client notices.
+    that by themselves. Run it after `pipx reinstall`, on one node after the other: no client notices.
     """
     session.done(wheel.install())
 
@@ -28,10 +28,10 @@ def uninstall(
         bool, typer.Option("--purge", help="Also delete /etc/farmd with the cluster's keys, and /var/lib/farmd")
     ] = False,
 ) -> None:
-    """Remove what `farmctl install` has installed.
+    """Remove what `farmctl node install` has installed.
 
-    The server hands its clients over first. Your services and their data stay. To take the server out of its cluster
-    for good, first run `farmctl remove NODE` on another one.
+    The node hands its clients over first. Your services and their data stay. To take the node out of its cluster
+    for good, first run `farmctl node remove NODE` on another one.
     """
     wheel.uninstall(purge=purge)
     session.done("farmd is removed" + ("" if purge else "; /etc/farmd and /var/lib/farmd stay (--purge deletes them)"))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl remove`, `replace`, `rekey` and `tiebreaker`: change the cluster's members, keys and tiebreaker."""
+"""`farmctl node remove`, `replace`, `rekey` and `tiebreaker`: change the cluster's members, keys and tiebreaker."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
     NODE may be off, or stolen. If NODE runs, its connections first get a minute to end. Then the cluster gets new keys,
     so that nobody can use the old keys that are still on NODE. If this command is interrupted, run it again.
 
-    If two nodes are left, give them a tiebreaker (`farmctl tiebreaker`). Without a tiebreaker, when one node fails,
+    If two nodes are left, give them a tiebreaker (`farmctl cluster tiebreaker`). Without one, when a node fails,
     the other node goes on only if it reaches a gateway, and no database fails over by itself.
     """
     session.follow(remove_member(session, node, force=force, alone=alone))
@@ -35,10 +35,10 @@ def remove(session: Session, node: NodeArgument, force: ForceKeysOption = False,
 
 @verb()
 def replace(session: Session, node: NodeArgument, force: ForceKeysOption = False, alone: AloneOption = False) -> None:
-    """Let a new server take the place of NODE, which is lost.
+    """Let a new node take the place of NODE, which is lost.
 
-    The new server gets NODE's name, number and share of the clients. The cluster gets new keys, so that NODE stays out
-    if it starts again. farmctl prints the command to run on the new server.
+    The new node gets NODE's name, number and share of the clients. The cluster gets new keys, so that NODE stays out
+    if it starts again. farmctl prints the command to run on the new node.
     """
     answer = session.follow(replace_member(session, node, force=force, alone=alone))
     session.show(answer, invitation(answer.data))

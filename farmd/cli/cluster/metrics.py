@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl metrics`: turns the metrics on or off, and prints what Prometheus needs to scrape them."""
+"""`farmctl cluster metrics`: turns the metrics on or off, and prints what Prometheus needs to scrape them."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def metrics(
     note(f"metrics are on, without a password. Add this to prometheus.yml; the rule files are in {_files()}")
     session.emit("ScrapeConfig", {"targets": targets, "unreachable": unreachable, "prometheus_yml": config}, config)
     for name in unreachable:
-        step = "See `farmctl status`, and run `farmctl firewall --open` on each node"
+        step = "See `farmctl status`, and run `farmctl node firewall --open` on each node"
         note(f"farmctl: warning: {name} does not answer at {targets[name]}. {step}")
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl upgrade`: another version of farmd on all servers, one after the other, under traffic."""
+"""`farmctl cluster upgrade`: another version of farmd on all nodes, one after the other, under traffic."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ def upgrade(
         typer.Argument(
             metavar="FILE...",
             readable=False,
-            help="farmd's .deb or .rpm; one for each kind of server",
+            help="farmd's .deb or .rpm; one for each kind of node",
         ),
     ],
     force: Annotated[
-        bool, typer.Option("--force", help="Even if something is not healthy; servers that are away keep their version")
+        bool, typer.Option("--force", help="Even if something is not healthy; nodes that are away keep their version")
     ] = False,
 ) -> None:
-    """Install another version of farmd, server after server.
+    """Install another version of farmd, node after node.
 
-    farmctl checks each server before it upgrades the next server. If a server has a new problem after its upgrade,
-    that server goes back to the old version by itself, and the upgrade ends there. If this command is interrupted, run
-    it again: it skips the servers that have the new version.
+    farmctl checks each node before it upgrades the next node. If a node has a new problem after its upgrade,
+    that node goes back to the old version by itself, and the upgrade ends there. If this command is interrupted, run
+    it again: it skips the nodes that have the new version.
 
     Each module of mode mirror is switched over once, so that its mirror runs the new version; a paused module is not.
     No other client notices.

@@ -76,8 +76,7 @@ def token(session: Session, name: UserArgument, role: RoleOption = None) -> None
 @verb(any_node=True)
 def remove(session: Session, name: UserArgument) -> None:
     """Take the access of a person or a program away, on all nodes. Their open sessions end."""
-    answer = session.client().remove_user(name)
-    session.show(answer, answer.data["text"])
+    session.show(session.client().remove_user(name))
 
 
 def _present_role(session: Session, name: str) -> str:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl weight`: a node's share of the clients."""
+"""`farmctl node weight`: a node's share of the clients."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ def keygen(
 
     folders = make(out, name)
     text = (
-        f"keys are in {out}. Copy {out}/node-1 to server 1 and {out}/node-2 to server 2, for instance as\n"
+        f"keys are in {out}. Copy {out}/node-1 to node 1 and {out}/node-2 to node 2, for instance as\n"
         f"/etc/farmd/{name}, and name that folder there: farmctl mirror create {name} --keys /etc/farmd/{name} ..."
     )
     session.emit("MirrorKeys", {"folders": [str(folder) for folder in folders]}, text)
@@ -107,7 +107,7 @@ def create(
         list[str],
         typer.Option("--directory", metavar="[NAME=]PATH", help="What to replicate; it must exist; repeatable"),
     ],
-    node: Annotated[int, typer.Option("--node", help="Which node of the mirror this server is: 1 or 2")],
+    node: Annotated[int, typer.Option("--number", "--node", help="This node's number in the mirror: 1 or 2")],
     listen: Annotated[str, typer.Option("--listen", metavar="HOST:PORT", help="This node's address")],
     peer: Annotated[str, typer.Option("--peer", metavar="HOST:PORT", help="The other node's address")],
     identity: Annotated[
@@ -158,8 +158,8 @@ def create(
 def start(session: Session, name: MirrorArgument) -> None:
     """Run this node's part of the mirror from now on.
 
-    It starts again after every reboot. The node becomes secondary by itself. It becomes primary only when you run
-    `farmctl promote` here, or `switchover` on the other node, or when the primary's disk fails or hangs while both
+    It starts again after every reboot. The node becomes standby by itself. It becomes primary only when you run
+    `farmctl node promote` here, or `switchover` on the other node, or when the primary's disk fails or hangs while both
     are in sync.
     """
     # farmd waits as long as the start makes progress.
@@ -169,13 +169,13 @@ def start(session: Session, name: MirrorArgument) -> None:
 @verb()
 def cover(
     session: Session,
-    state: Annotated[Path, typer.Option("--state", help="Folder of this server's mirrors")] = _MIRRORS,
-    at_boot: Annotated[bool, typer.Option("--at-boot", help="No service has started since the server booted")] = False,
+    state: Annotated[Path, typer.Option("--state", help="Folder of this node's mirrors")] = _MIRRORS,
+    at_boot: Annotated[bool, typer.Option("--at-boot", help="No service has started since the node booted")] = False,
 ) -> None:
     """Hide mirrored directories, so that no write bypasses the mirror.
 
     farmd's package runs this command at boot, before services start. Without the guard mount, what a service writes
-    there would be on this server only. When this node is primary, the mirror is mounted above the guard mount.
+    there would be on this node only. When this node is primary, the mirror is mounted above the guard mount.
 
     If a directory had no guard mount, its mirror's next resync compares everything. With `--at-boot` that holds only in
     two cases: the mirror or its agent had been stopped before the shutdown, or the agent never ran between two boots.
@@ -214,7 +214,7 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     """Stop this node's part of the mirror.
 
     A primary first flushes all writes to its disk. If the replicas are in sync, the other node flushes them too. A
-    primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A secondary refuses to
+    primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A standby refuses to
     stop if the primary would be unable to go on without it; --force overrules that.
     """
     _command(session, name, "stop", {"force": force})
@@ -224,16 +224,8 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
 @verb()
 def status(
     session: Session,
-    name: Annotated[
-        str | None, typer.Argument(metavar="[NAME]", help="The mirror's name  [default: all mirrors of this node]")
-    ] = None,
-    check: Annotated[
-        bool,
-        typer.Option(
-            "--check",
-            help="Exit 3 if a mirror is not in sync, has a bad disk or differing files, or is not ready for a failover",
-        ),
-    ] = False,
+    name: Annotated[str | None, typer.Argument(metavar="[NAME]")] = None,
+    check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not ready for a failover")] = False,
 ) -> None:
     """Show who is primary, and whether both replicas are equal."""
     client = _client(session)
@@ -247,15 +239,18 @@ def status(
             say(summary(each))
         warn(warnings)
         if not found:
-            note("farmctl: this server has no mirror")
-    wrong = [each for each in found if not each["in_sync"]]
-    if check and wrong:
-        causes = "; ".join(f"{each['name']}: {each['why']}" for each in wrong)
-        raise MIRRORS_NOT_IN_SYNC.error(cause=causes)
-    if check and (affected := [each["name"] for each in found if each.get("has_disk_trouble")]):
-        raise MIRROR_DISKS_UNHEALTHY.error(mirrors=affected)
-    if check and (affected := [each["name"] for each in found if each.get("has_failover_trouble")]):
-        raise MIRRORS_NOT_READY.error(mirrors=affected)
+            note("farmctl: this node has no mirror")
+    if check:
+        require_ready(found)
+
+
+def require_ready(mirrors: list[dict[str, Any]]) -> None:
+    """Raise FarmError unless these mirrors are in sync, have good disks and are ready for a failover."""
+    if causes := [f"{mirror['name']}: {mirror['why']}" for mirror in mirrors if not mirror["in_sync"]]:
+        raise MIRRORS_NOT_IN_SYNC.error(cause="; ".join(causes))
+    for key, kind in (("has_disk_trouble", MIRROR_DISKS_UNHEALTHY), ("has_failover_trouble", MIRRORS_NOT_READY)):
+        if affected := [mirror["name"] for mirror in mirrors if mirror.get(key)]:
+            raise kind.error(mirrors=affected)
 
 
 @with_state
@@ -267,12 +262,7 @@ def promote(
     yes: YesOption = False,
     force: EmptyOption = False,
 ) -> None:
-    """Make this node primary, so that programs can use its directory.
-
-    Refused if farmd knows that this replica lacks writes; the refusal says what would be lost. With the default arbiter
-    (`operator`) farmd may not know it: if the other node is not connected, first make sure that it is switched off.
-    For a new mirror, run it with `--accept first` on the node that has the files.
-    """
+    """Make this node primary, so that programs can use its directory."""
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _command(session, name, "promote", promotion(accept, force=force))
     warn(warnings_of(_client(session).mirror(name).data))
@@ -297,10 +287,7 @@ def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -
 @with_state
 @verb(any_node=True)
 def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
-    """On the primary: make the other node primary instead.
-
-    Nothing is lost, unless this node's disk hangs and you give --force.
-    """
+    """On the primary: make the other node primary instead."""
     client = _client(session)
     warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
     _command(session, name, "swap", {"force": force})
@@ -449,8 +436,7 @@ def _without_subject(error: Exception, subject: str) -> str:
 
 
 def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
-    answer = _client(session).order_mirror(name, what, body)
-    session.show(answer, answer.data["text"], stream=what == "resync")
+    session.show(_client(session).order_mirror(name, what, body), stream=what == "resync")
 
 
 def _client(session: Session) -> Client:

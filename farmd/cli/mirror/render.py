@@ -9,16 +9,17 @@ from typing import Any
 
 from farmd.base.phrases import counted, duration, in_bytes, listed
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.operations.module_condition import state_word
 
 _WIDTH = 24
 _ANY = ("", "*", "0.0.0.0", "::")
 
 
 def summary(data: dict[str, Any]) -> str:
-    """The text of `farmctl mirror status`: first the role and why, then the details."""
+    """A mirror in `farmctl status NAME`: first the role and why, then the details."""
     if not data["node"]:  # The mirror's settings cannot be read.
-        return f"{data['name']}  {data['role'].upper()}  {data['why']}"
-    lines = [f"{data['name']}  node {data['node']}  {data['role'].upper()}  {data['why']}"]
+        return f"{data['name']}  {state_word(data['role'])}  {data['why']}"
+    lines = [f"{data['name']}  node {data['node']}  {state_word(data['role'])}  {data['why']}"]
     lines += _directories(data) + _replicas(data)
     if data["exclude"]:
         lines.append(f"  excluded    {', '.join(data['exclude'])}")
@@ -27,7 +28,7 @@ def summary(data: dict[str, Any]) -> str:
     if "generation" not in data:  # The mirror's agent does not run, or does not answer.
         return "\n".join(lines)
     peer = data["peer"]
-    arbiter = "a majority of the farm's voters" if data["arbiter"].startswith("voters:") else data["arbiter"]
+    arbiter = "a majority of the cluster's voters" if data["arbiter"].startswith("voters:") else data["arbiter"]
     # Only the primary measures the lag.
     lag = f", {in_bytes(data['lag']['bytes'])} behind" if data["in_sync"] and data["role"] == "primary" else ""
     lines += [
@@ -40,7 +41,7 @@ def summary(data: dict[str, Any]) -> str:
 
 
 def warnings_of(data: dict[str, Any]) -> list[str]:
-    """The warnings that go with a mirror's status on this server."""
+    """The warnings that go with a mirror's status on this node."""
     from farmd.mirror.datapath.directories import namespace_warnings
 
     return [*namespace_warnings(data.get("mounted", {})), *link_warnings(data)]
@@ -79,7 +80,7 @@ def _mode(data: dict[str, Any]) -> str:
 def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     """The commands to run after `create` on the first node, or on the second."""
     start = f"farmctl mirror start {config.name}"
-    promote = f"farmctl promote {config.name} --accept first"
+    promote = f"farmctl node promote {config.name} --accept first"
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
         known = (
@@ -102,7 +103,7 @@ def _others_keys(config: MirrorConfig, keys: str) -> str:
 
 def _for_the_other(config: MirrorConfig) -> str:
     """The `create` command for the other node, quoted for a shell."""
-    words = ["farmctl", "mirror", "create", config.name, "--node", str(config.other)]
+    words = ["farmctl", "mirror", "create", config.name, "--number", str(config.other)]
     for each in config.directories:
         words += ["--directory", f"{each.name}={each.path}" if config.several else each.path]
     host, _, port = config.listen.rpartition(":")
@@ -129,7 +130,7 @@ def _work(data: dict[str, Any]) -> list[str]:
         else:
             lines.append(f"  to send     {files} may differ since the peer was lost")
     if data["role"] == "target":
-        lines.append(f"  resync      under way; `farmctl mirror status {data['name']}` on the primary shows how far")
+        lines.append(f"  resync      under way; `farmctl status {data['name']}` on the primary shows how far")
     elif data["resync"]:
         lines.append(f"  resync      {bar(data)}")
         if data["pace"]:
@@ -195,8 +196,8 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
     if result["differences"] and not repaired:
         return (
             "farmd cannot know which replica is right: save both versions outside the mirror, and look at both. "
-            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the secondary's. "
-            f"If the secondary's is right, run `switchover`, and then `farmctl mirror resync {name}` on the new primary"
+            f"If this node's is right, run `farmctl mirror verify {name} --repair`: it overwrites the standby's. "
+            f"If the standby's is right, run `switchover`, and then `farmctl mirror resync {name}` on the new primary"
         )
     return "A program kept changing or holding the files marked `changing`. Run it again when they are not in use"
 

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl module` and `farmctl drill`."""
+"""The commands of `farmctl module` and `farmctl import`."""

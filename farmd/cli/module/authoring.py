@@ -17,12 +17,8 @@ from farmd.base.errors import ConfigError, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.errors import print_error
-from farmd.cli.module.install import (
-    ConfigOption,
-    SetOption,
-    SourceArgument,
-    warn_of,
-)
+from farmd.cli.module.install import SetOption, SourceArgument, warn_of
+from farmd.cli.options import ConfigOption, ModuleArgument
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN, MODULE_ROLLBACK_REVIVES_MIRROR
@@ -30,12 +26,11 @@ from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
 from farmd.findings.catalogue.usage import NO_MODULE_FOLDER
 from farmd.operations.module_change import has_mirror, put_in_force, refuse_other_edits
 
-ModuleNameArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
 _EDITORS = ("sensible-editor", "nano", "vi")
 
 
 @verb()
-def new(session: Session, name: ModuleNameArgument) -> None:
+def new(session: Session, name: ModuleArgument) -> None:
     """Make a folder with a first module.toml. Fill it in, then run `farmctl module add` with it."""
     from farmd.config.module.folder import check_name
     from farmd.config.module.reader import MODULE_FILE
@@ -54,12 +49,12 @@ def new(session: Session, name: ModuleNameArgument) -> None:
 
 @verb()
 def edit(
-    session: Session, module: ModuleNameArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
+    session: Session, module: ModuleArgument, settings: SetOption = None, config: ConfigOption = DEFAULT_CONFIG
 ) -> None:
     """Change a module in your editor.
 
     With --set, change a macro of a SafeKit package (.safe) instead. An edit with an error changes nothing. The
-    previous version is kept: see `farmctl module undo`.
+    previous version is kept: see `farmctl rollback`.
     """
     from farmd.config.module import store
     from farmd.config.module.reader import MODULE_FILE
@@ -99,12 +94,8 @@ def edit(
 
 
 @verb()
-def undo(session: Session, module: ModuleNameArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
-    """Undo a module's last change, or bring a removed module back.
-
-    A second undo undoes the first one. To go further back, use `farmctl rollback REVISION`.
-    To bring back a module of mode mirror, run `farmctl module add` on the server with the data.
-    """
+def undo(session: Session, module: ModuleArgument, config: ConfigOption = DEFAULT_CONFIG) -> None:
+    """Undo a module's last change, or bring a removed module back. A second undo undoes the first one."""
     from farmd.config.module import store
     from farmd.revisions.folder import earlier_module
 
@@ -136,7 +127,7 @@ def convert(session: Session, source: SourceArgument, settings: SetOption = None
 @verb()
 def package(
     session: Session,
-    module: ModuleNameArgument,
+    module: ModuleArgument,
     output: Annotated[Path | None, typer.Option("--output", "-o", help="The file  [default: MODULE.safe]")] = None,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
@@ -147,7 +138,7 @@ def package(
     path = output or Path(f"{module}{store.PACKAGE_SUFFIX}")
     with writing(path, "Remove it, or name another file with --output"):
         pack(_folder(config, module), path)
-    text = f"{path} is written. On another server: farmctl module add {path.name}"
+    text = f"{path} is written. On another node: farmctl module add {path.name}"
     session.emit("ModuleFiles", {"path": str(path)}, text)
 
 

@@ -15,6 +15,7 @@ from farmd.cli.options import (
     CheckTimeoutOption,
     EmptyOption,
     LastNodeOption,
+    ModuleArgument,
     WithinOption,
     YesOption,
     ask_before_first,
@@ -23,23 +24,16 @@ from farmd.cli.options import (
 from farmd.cli.output import note
 from farmd.cli.session import ALL, Session, verb
 from farmd.config.module.values import BootPolicy
-from farmd.findings.catalogue.operations import (
-    MODULE_TIMED_OUT,
-    MODULE_TIMED_OUT_WITH_REMEDY,
-    SWITCHOVER_CAME_BACK,
-    SWITCHOVER_DID_NOT_START,
-    SWITCHOVER_NO_STANDBY_YET,
-    SWITCHOVER_NOT_HEALTHY,
-    SWITCHOVER_NOT_LEFT,
-)
+from farmd.findings.catalogue.operations import MODULE_TIMED_OUT, MODULE_TIMED_OUT_WITH_REMEDY
 from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
 from farmd.model.rolling import DRAIN_S, START_S
-from farmd.operations.module_condition import condition, require_started, start_failure
+from farmd.operations.module_condition import condition, require_started, start_failure, state_word
 from farmd.operations.module_roll import restart_in_turn, run_in_turn
 from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
 from farmd.operations.rolling import RollPace
+from farmd.operations.switchover import await_arrival, await_follower
 
 if TYPE_CHECKING:
     from farmd.client import Client
@@ -49,14 +43,8 @@ _QUIET_S = 2.0
 """Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
 
 
-ModuleArgument = Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")]
-WaitOption = Annotated[
-    float, typer.Option("--wait", metavar="SECONDS", min=0, help="Wait at most this long; 0: return at once")
-]
-
-
 @verb(any_node=True)
-def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
+def start(session: Session, module: ModuleArgument, wait: float = 60) -> None:
     """Start a module on this node, and wait until it is ready.
 
     Exit 7 if the module still waits for something when the time of --wait is over.
@@ -68,7 +56,7 @@ def start(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> No
 def stop(
     session: Session,
     module: ModuleArgument,
-    wait: WaitOption = 60,
+    wait: float = 60,
     force: Annotated[
         bool, typer.Option("--force", help="End its scripts and processes at once, as in a crash")
     ] = False,
@@ -76,7 +64,7 @@ def stop(
     """Stop a module on this node. New clients go to the other nodes first. It stays stopped.
 
     Open connections end: to let them finish, run `farmctl drain` before. On the last node, this stops the service.
-    In mode mirror the other node takes it over. To stop it everywhere, stop it on the secondary first.
+    In mode mirror the other node takes it over. To stop it everywhere, stop it on the standby first.
     """
     before = session.client().module(module).data
     _command(session, module, "forcestop" if force else "stop", "STOP", wait)
@@ -88,7 +76,7 @@ def stop(
 def restart(
     session: Session,
     module: ModuleArgument,
-    wait: WaitOption = START_S,
+    wait: float = START_S,
     within: WithinOption = DRAIN_S,
     force: LastNodeOption = False,
     full: Annotated[bool, typer.Option("--full", help="Before the start, wait for all that the module needs")] = False,
@@ -103,20 +91,9 @@ def restart(
     elif wait:
         session.follow(restart_in_turn(session, module, pace, order))
     else:
-        answer = session.on(None).client().restart_in_turn(module, stopstart=full, force=force, within_seconds=within)
-        session.show(answer, answer.data["text"])
-
-
-@verb(any_node=True, in_turn=True)
-def stopstart(
-    session: Session,
-    module: ModuleArgument,
-    wait: WaitOption = START_S,
-    within: WithinOption = DRAIN_S,
-    force: LastNodeOption = False,
-) -> None:
-    """Stop a module on this node, wait for all that it needs, and start it again."""
-    restart(session, module, wait, within, force, full=True)
+        session.show(
+            session.on(None).client().restart_in_turn(module, stopstart=full, force=force, within_seconds=within)
+        )
 
 
 @verb()
@@ -140,22 +117,16 @@ def roll(
 
 
 @verb(any_node=True)
-def forcestop(session: Session, module: ModuleArgument, wait: WaitOption = 60) -> None:
-    """End a module's scripts and processes at once, then stop it."""
-    _command(session, module, "forcestop", "STOP", wait)
-
-
-@verb(any_node=True)
 def pause(session: Session, module: ModuleArgument) -> None:
     """Pause a module's checks on this node.
 
     While you work on the application, a failed check does not restart or stop it. Clients still go only to nodes where
-    the application is healthy. If this server fails, another server takes over. Only `farmctl module resume` ends the
+    the application is healthy. If this node fails, another node takes over. Only `farmctl module resume` ends the
     pause.
     """
     _command(session, module, "pause")
     if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
-        note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this server fails, leaves or reboots")
+        note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this node fails, leaves or reboots")
         note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
 
 
@@ -182,14 +153,8 @@ def boot(
 
 
 @verb(any_node=True)
-def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> None:
-    """Mode mirror: let the module's other node run it.
-
-    Run this command on the primary. farmctl waits until the module is healthy on the other node.
-
-    The swap is refused if farmd finds that the application could not start there, or that a firewall drops its port.
-    The swap fails if the application does not start there, or if that node fails meanwhile.
-    """
+def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
+    """On the primary: let the module's standby take over, and wait until the module is healthy there."""
     here = session.client()
     try:
         mine = here.module(module).data
@@ -202,29 +167,17 @@ def swap(session: Session, module: ModuleArgument, wait: WaitOption = 120) -> No
         _command(session, module, "swap", "SECOND", wait)
         return
     answer = session.patient(PROMOTION_S).client().order_module(module, "swap")
-    moved = {name: _arrived(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
+    moved = {name: await_arrival(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
     where = f"On {session.node}" if session.node else "Here"
-    lines = [f"{name} runs on {one['peer']} now. {where} {condition(one)}" for name, one in moved.items()]
+    lines = [f"{name} runs on {data['peer']} now. {where} {condition(data)}" for name, data in moved.items()]
     for name in mine.get("single_followers", ()):
-        _await_follower(here, there, name, mine["peer"], wait)
+        await_follower(here, there, name, mine["peer"], wait)
         lines.append(f"{name} has followed it")
     session.show(answer, "\n".join(lines))
 
 
-def _await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:
-    """Wait until the peer serves a single-instance module. Raises FarmError."""
-    if not wait_until(lambda: there.module(module).data["serving"], wait_s):
-        raise SWITCHOVER_NOT_HEALTHY.error(
-            module=module,
-            peer=peer,
-            within_s=wait_s,
-            on_peer=f"there {condition(there.module(module).data)}",
-            here=condition(here.module(module).data),
-        )
-
-
 def _other_node(session: Session, data: ModuleData) -> Client | None:
-    """A client for the module's peer. None if the peer cannot be asked, as in a farm without farm-web."""
+    """A client for the module's peer. None if the peer cannot be asked, as in a cluster without farm-web."""
     if "peer" not in data:
         return None
     there = session.on(data["peer"]).client()
@@ -236,66 +189,16 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
     return there
 
 
-def _arrived(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
-    """Wait until the peer serves the module and this node is secondary. Returns the module here; raises FarmError."""
-    first = here.module(module)
-    mine, me, peer = first.data, first.node, first.data["peer"]
-    failure = on_peer = ""
-    has_left = is_back = runs_there = False
-
-    def is_settled() -> bool:
-        nonlocal mine, on_peer, failure, has_left, is_back, runs_there
-        try:
-            theirs = there.module(module).data
-            on_peer = f"there {condition(theirs)}"
-        except FarmError as error:
-            theirs, on_peer = None, f"{peer} cannot be asked ({error.cause})"
-        mine = here.module(module).data
-        has_left = has_left or mine["state"] == "SECOND"
-        # The module may leave and come back while farmctl waits for the answer of a dead peer.
-        is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
-        if theirs is None:
-            return is_back
-        failure, runs_there = start_failure(theirs), theirs["serving"]
-        if failure:
-            return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
-        return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
-
-    is_over = wait_until(is_settled, wait_s)
-    if failure:
-        raise SWITCHOVER_DID_NOT_START.error(
-            module=module,
-            me=me,
-            peer=peer,
-            cause=failure,
-            is_back=mine["serving"],
-            here="" if mine["serving"] else condition(mine),
-        )
-    if is_back:
-        raise SWITCHOVER_CAME_BACK.error(module=module, me=me, peer=peer, on_peer=on_peer)
-    if not is_over and mine["state"] in ("PRIM", "ALONE"):
-        raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(mine))
-    if not is_over:
-        raise (SWITCHOVER_NO_STANDBY_YET if runs_there else SWITCHOVER_NOT_HEALTHY).error(
-            module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(mine)
-        )
-    return mine
-
-
 @verb(any_node=True)
 def prim(
     session: Session,
     module: ModuleArgument,
     accept: AcceptOption = "",
-    wait: WaitOption = 60,
+    wait: float = 60,
     yes: YesOption = False,
     force: EmptyOption = False,
 ) -> None:
-    """Mode mirror: run the module on this node now. farmd does that by itself when it is safe.
-
-    For a new module, run it with `--accept first` on the server that has the data. The other server's files are
-    replaced.
-    """
+    """Make this node the primary of a module."""
     ask_before_first(session, accept, f"module {module}", yes=yes)
     _command(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
 
@@ -304,14 +207,14 @@ def prim(
 def waitstate(
     session: Session,
     module: ModuleArgument,
-    wanted: Annotated[str, typer.Argument(metavar="STATE", help="STOP, WAIT, ALONE, UP, PRIM, SECOND or Ready")],
-    wait: WaitOption = 300,
+    wanted: Annotated[str, typer.Argument(metavar="STATE", help="STOP, WAIT, ALONE, UP, PRIMARY, STANDBY or Ready")],
+    wait: float = 300,
 ) -> None:
     """Wait until a module on this node is in STATE. Exit status 7 if that takes too long."""
     known = ("STOP", "WAIT", "ALONE", "UP", "PRIM", "SECOND", "Ready")
-    target = next((one for one in known if one.lower() == wanted.lower()), "")
+    target = next((state for state in known if wanted.upper() in (state.upper(), state_word(state))), "")
     if not target:
-        raise BAD_STATE.error(text=repr(wanted), known=known)
+        raise BAD_STATE.error(text=repr(wanted), known=list(map(state_word, known)))
     data = _wait(session, module, target, wait, ends_early=False)
     session.emit("Module", data, condition(data))
 
@@ -338,7 +241,7 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
     if not wait_until(is_settled, wait_s):
         raise (MODULE_TIMED_OUT_WITH_REMEDY if data.get("way_out") else MODULE_TIMED_OUT).error(
             module=module,
-            state=data["state"],
+            state=state_word(data["state"]),
             readiness=data["readiness"],
             within_s=wait_s,
             waits_for=data["waits_for"],

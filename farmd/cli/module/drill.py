@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl drill`: moves a module of mode mirror to its other node and back, and measures the downtime.
+"""`farmctl module drill`: moves a module of mode mirror to its other node and back, and measures the downtime.
 
 With `--standby` the module does not move: the standby starts the application on a clone of its replica.
 """
@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import agree
+from farmd.cli.options import YesOption, agree
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
@@ -27,7 +27,7 @@ _WAIT_S = 30.0
 def drill(
     session: Session,
     module: Annotated[str, typer.Argument(metavar="MODULE", help="A module of mode mirror")],
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation")] = False,
+    yes: YesOption = False,
     standby: Annotated[
         bool, typer.Option("--standby", help="Move nothing: the other node tries the application on a clone")
     ] = False,
@@ -53,7 +53,7 @@ def drill(
     try:
         _print_result(session, module, last)
     except KeyboardInterrupt:
-        note(f"farmctl: the drill goes on; `farmctl module events {module}` will show its result")
+        note(f"farmctl: the drill goes on; `farmctl events {module}` will show its result")
         raise
 
 

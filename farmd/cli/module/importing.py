@@ -18,8 +18,8 @@ import typer
 from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
-from farmd.cli.module.install import ConfigOption, TerminalOperator
-from farmd.cli.options import agree
+from farmd.cli.module.install import TerminalOperator
+from farmd.cli.options import ConfigOption, YesOption, agree
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 
@@ -101,7 +101,7 @@ def take_over(
     added: AddedPorts = None,
     ignored: IgnoredPorts = None,
     rehearses: Annotated[bool, typer.Option("--rehearse", help="Then rehearse a failover")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    yes: YesOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Add the imported modules, take their VIPs over from the running keepalived, and stop it on all nodes.
@@ -137,7 +137,7 @@ def rehearse(
     folder: FolderArgument = _OUTPUT,
     added: AddedPorts = None,
     ignored: IgnoredPorts = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    yes: YesOption = False,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
     """Move each imported floating VIP to its standby and back, and see that the same ports answer there.

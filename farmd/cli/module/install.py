@@ -17,9 +17,11 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
-from farmd.cli.options import AffinityOption, agree, ask_affinity, parse_affinity
+from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, agree, ask_affinity, parse_affinity
+from farmd.cli.options import ConfigOption as ConfigOption
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
+from farmd.config import spellings
 from farmd.model.module_options import ReadyOptions
 from farmd.model.rules import Affinity
 
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
 PROMOTION_S = 60.0
 """The timeout for a command that moves a module. It is longer than the timeout of the mirror's agent."""
 
-ConfigOption = Annotated[Path, typer.Option("--config", help="The farm.toml; its folder has the modules")]
 SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A macro of a .safe package; repeatable")
 ]
@@ -116,7 +117,7 @@ def check(
     """Check whether a module will run. Shows each error with its place, and needs no farmd.
 
     It names the scripts that farmd calls, and each file in bin that will never run. For a package of SafeKit it says,
-    line by line, what farmd will do. On a server of a farm it warns if the module does not fit into that farm.
+    line by line, what farmd will do. On a node it warns if the module does not fit into the cluster.
     """
     from farmd.config.module import store
     from farmd.config.module.folder import name_problem
@@ -176,12 +177,12 @@ def add(
     directory: DirectoryOption = None,
     image: ImageOption = "",
     access_log: AccessLogOption = None,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
+    yes: YesOption = False,
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
     affinity: AffinityOption = None,
 ) -> None:
-    """Add a module to all servers, and start it. A database runs on one server at a time.
+    """Add a module to all nodes, and start it. A database runs on one node at a time.
 
     A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
 
@@ -189,7 +190,7 @@ def add(
     settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
     refused.
 
-    A folder or package replaces a module of the same name. The old files are kept: see `farmctl module undo`.
+    A folder or package replaces a module of the same name. The old files are kept: see `farmctl rollback`.
 
     To see beforehand what will happen with a folder or a .safe package, run `farmctl module check SOURCE`.
     """
@@ -199,7 +200,9 @@ def add(
     if source is None:
         show_ready(session)
         return
-    wanted = ReadyOptions(vip, service, tuple(port or ()), other, tuple(directory or ()), image)
+    wanted = ReadyOptions(
+        spellings.address(vip) or vip, service, tuple(port or ()), other, tuple(directory or ()), image
+    )
     request = NewModule(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
@@ -208,14 +211,11 @@ def add(
 
 @verb()
 def remove(
-    session: Session,
-    module: Annotated[str, typer.Argument(metavar="MODULE", help="A module's name")],
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
-    config: ConfigOption = DEFAULT_CONFIG,
+    session: Session, module: ModuleArgument, yes: YesOption = False, config: ConfigOption = DEFAULT_CONFIG
 ) -> None:
-    """Stop a module and remove it from all servers. Its files are kept.
+    """Stop a module and remove it from all nodes. Its files are kept.
 
-    `farmctl module undo` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the server
+    `farmctl rollback` brings it back. To bring back a module of mode mirror, run `farmctl module add` on the node
     with the data instead.
     """
     from farmd.operations.module_remove import remove_module

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl counters`: what the filter did with packets, and why."""
+"""`farmctl debug counters`: what the filter did with packets, and why."""
 
 from __future__ import annotations
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import asdict
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.options import ConfigOption
 from farmd.cli.output import Style, note
 from farmd.cli.session import Session, verb, wait_for_start
 from farmd.findings.catalogue.health import DOCTOR_FAILED
@@ -25,9 +25,7 @@ _COLOURS = {"ok": "green", "warn": "yellow", "fail": "red"}
 @verb()
 def doctor(
     session: Session,
-    config: Annotated[
-        Path, typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml")
-    ] = DEFAULT_CONFIG,
+    config: ConfigOption = DEFAULT_CONFIG,
     flood_test: Annotated[
         bool, typer.Option("--flood-test", help="Only test the switch; run it on two nodes or more at the same time")
     ] = False,

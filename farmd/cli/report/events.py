@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
 from farmd.base.terminal import printable
-from farmd.cli.durations import parse_seconds
 from farmd.cli.output import age, local_clock, note, say, say_json, table
 from farmd.cli.session import Session, amended, verb
 from farmd.operations.progress import is_restarting, retry
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
 _LONG_POLL_S = 30.0
 _PAGE = 1000
 _RETRY_S = 1.0
-_SUBJECT_KEYS = ("module", "mirror", "member", "node")
+_SUBJECT_KEYS = ("module", "mirror", "group", "member", "node", "server")
 _FEW = 10
 """How many past events `--follow` begins with."""
 
@@ -42,7 +41,7 @@ def events(
     ] = None,
     since: Annotated[
         float | None,
-        typer.Option("--since", metavar="DURATION", parser=parse_seconds, help="Only recent ones, such as 90s or 2h"),
+        typer.Option("--since", metavar="SECONDS", min=0, help="Only recent ones, such as 90, 10m or 2h"),
     ] = None,
     limit: Annotated[
         int | None,

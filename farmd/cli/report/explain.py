@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl explain`: which node serves a client, why, and what the program in the kernel says."""
+"""`farmctl debug explain`: which node serves a client, why, and what the program in the kernel says."""
 
 from __future__ import annotations
 

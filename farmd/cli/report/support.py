@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl support`: writes the status and logs of all servers into one archive, for remote support."""
+"""`farmctl debug support`: writes the status and logs of all nodes into one archive, for remote support."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def support(
 ) -> None:
     """Write one file for somebody who helps you.
 
-    The file has status, events, logs and network settings of all servers. It has no keys and no passwords, but it
-    names servers and clients. farmctl sends it nowhere.
+    The file has status, events, logs and network settings of all nodes. It has no keys and no passwords, but it
+    names nodes and clients. farmctl sends it nowhere.
     """
-    note("asking all servers; this takes some seconds")
+    note("asking all nodes; this takes some seconds")
     found = replace(session, timeout_s=_ANSWER_S).client().support().data
     for silent in found["silent"]:
         note(f"farmctl: {silent}")
     path = file or Path(found["name"])
     write_new(path, b64decode(found["file"]))
-    text = f"{path} is written. Read it before you give it away: it names servers and clients."
+    text = f"{path} is written. Read it before you give it away: it names nodes and clients."
     session.emit("SupportFile", {"path": str(path), "nodes": found["nodes"]}, text)

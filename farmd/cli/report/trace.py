@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl trace`: live samples of what the filter on this node did, and of what became of VIP connections."""
+"""`farmctl debug trace`: live samples of what the filter on this node did, and of what became of VIP connections."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ import typer
 
 from farmd.base.errors import error_from
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.options import ConfigOption
 from farmd.cli.output import Style, local_clock, note, say, say_json
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import TRACER_FAILED
@@ -32,9 +33,7 @@ _END_PATIENCE_S = 5.0
 @verb()
 def trace(
     session: Session,
-    config: Annotated[
-        Path, typer.Option("--config", metavar="FILE", readable=False, help="This node's farm.toml")
-    ] = DEFAULT_CONFIG,
+    config: ConfigOption = DEFAULT_CONFIG,
     client: Annotated[str | None, typer.Option("--client", metavar="CIDR", help="Only these clients")] = None,
     vip: Annotated[str | None, typer.Option("--vip", metavar="IP", help="Only this VIP")] = None,
     verdict: Annotated[

@@ -10,7 +10,7 @@ from farmd.base.errors import NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.cli.output import age, local_clock, table
-from farmd.cli.session import Session, amended, verb
+from farmd.cli.session import Session, amended, names_in, verb
 
 if TYPE_CHECKING:
     import typer
@@ -48,7 +48,7 @@ def why(
             return
     if name == "last" and stories:
         _print_story(session, stories[-1]["id"])
-    elif name in (None, "last") or stories or name in session.names():
+    elif name in (None, "last") or stories or name in names_in(client.status().data):
         session.show(amended(answer, stories=stories), listing or _NOTHING)
     else:
         _print_story(session, name)
@@ -75,8 +75,7 @@ def decisions(session: Session, module: str) -> None:
 @verb(any_node=True)
 def notify(session: Session) -> None:
     """Send a test message to the recipients of [notify] in farm.toml."""
-    answer = session.client().test_story()
-    session.show(answer, answer.data["text"])
+    session.show(session.client().test_story())
 
 
 def _decided(module: ModuleData) -> str:

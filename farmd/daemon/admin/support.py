@@ -31,7 +31,7 @@ _SPARE_S = 15.0
 _MOST_CHARACTERS = 1 << 20
 """Limit for each command's output. The end is kept, because it is the newest part."""
 _FARMCTL = {
-    "status.txt": "status",
+    "status.txt": "status --verbose",
     "status.json": "status --json",
     "events.txt": "events --limit 1000",
     "stories.txt": "story",

@@ -142,7 +142,7 @@ NOT_A_BACKUP = refusal(
     "not-a-backup",
     "{path}",
     "it is not a backup of a cluster ({cause})",
-    "Name a file that `farmctl backup` wrote",
+    "Name a file that `farmctl cluster backup` wrote",
     raises=BadRequest,
 )
 PACKAGE_UNREADABLE = NOT_A_PACKAGE.variant(
@@ -164,6 +164,9 @@ DIRECTORY_NAMED_TWICE = WRONG_TYPE.variant(
 
 # ---- names that name nothing ----
 
+NO_SUCH_NAME = NO_SUCH_MODULE.variant(
+    about="{name}", text="there is no such module, mirror, node or shared path", remedy="{known:?There are: {known:,}}"
+)
 NO_SUCH_TOPIC = refusal(
     "no-such-topic",
     "help {topic}",
@@ -178,6 +181,4 @@ NO_SUCH_SAFEKIT_COMMAND = NO_SUCH_MODULE_COMMAND.variant(
     raises=BadRequest,
 )
 GROUP_NOT_ON_NODE = NO_SUCH_GROUP.variant(text="{node} serves no such group", remedy="Use one of {names:,}")
-NO_MODULE_FOLDER = NO_SUCH_MODULE.variant(
-    text="there is no such module in {folder}", remedy="See `farmctl module list`"
-)
+NO_MODULE_FOLDER = NO_SUCH_MODULE.variant(text="there is no such module in {folder}", remedy="See `farmctl status`")

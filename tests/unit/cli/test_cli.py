@@ -475,7 +475,7 @@ def test_check_config(ctl, tmp_path):
     file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
 
     said = ctl("check-config", str(file)).out
-    assert said == f"{file}: valid. Farm alone: 3 members, 1 VIP, 1 rule; this node is node1.\n"
+    assert said == f"{file}: valid. Cluster alone: 3 members, 1 VIP, 1 rule; this node is node1.\n"
     assert json.loads(ctl("check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
 
 
@@ -504,7 +504,7 @@ def test_keygen_makes_a_private_file_once(ctl, tmp_path):
     from farmd.config.farm.keyring import KeyRing
 
     file = tmp_path / "farm.key"
-    assert "`farmctl rekey`" in ctl("keygen", str(file)).out
+    assert "`farmctl cluster rekey`" in ctl("keygen", str(file)).out
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     text = file.read_text()
     assert KeyRing.parse(text, file).render() == text

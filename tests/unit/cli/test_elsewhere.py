@@ -40,7 +40,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[str | None, MagicMock]:
     """The client of each node. node3 is primary."""
     found: dict[str | None, MagicMock] = {node: MagicMock() for node in (None, "node2", "node3")}
     monkeypatch.setattr(Session, "client", lambda session: found[session.node])
-    monkeypatch.setattr("farmd.client.Client", lambda _, __, node: found[node])
+    monkeypatch.setattr(Client, "on", lambda _, node, __: found[node])
     found[None].other_statuses = Client().other_statuses
     config = replace(farms.config(), modules=(ModuleConfig("db", Path(), pair=PairConfig(("node2", "node3"), ())),))
     pairs = farm_status(config, farms.report(farms.view()), boot_ns(), LocalFacts(()))["pairs"]
@@ -63,11 +63,9 @@ def lines(capsys: pytest.CaptureFixture[str]) -> list[str]:
 
 def test_a_healthy_database_is_shown(nodes: dict[str | None, MagicMock], capsys: pytest.CaptureFixture[str]) -> None:
     status(SESSION, check=True)
-    assert lines(capsys)[6:9] == [
-        "MODULE NODE MODE STATE SINCE CLIENTS TROUBLE",
-        "db node2 mirror SECOND Ready 5s no -",
-        "db node3 mirror PRIM Ready 5s yes -",
-    ]
+    assert not [line for line in lines(capsys) if line.startswith("MODULE")]
+    status(SESSION, verbose=True)
+    assert {"db node2 mirror STANDBY Ready 5s no -", "db node3 mirror PRIMARY Ready 5s yes -"} <= set(lines(capsys))
 
 
 def test_a_stopped_standby_is_shown_once(
@@ -78,7 +76,7 @@ def test_a_stopped_standby_is_shown_once(
     says(nodes["node3"], PRIM, PEER_STOPPED(module="db", peer="node2").as_problem())
     with raises_kind(CLUSTER_UNHEALTHY, cause=text):
         status(SESSION, check=True)
-    assert [line for line in lines(capsys) if line.startswith("!")] == [f"!! {text} [standby-stopped]"]
+    assert [line for line in lines(capsys) if line.startswith("!!")] == [f"!! {text} [standby-stopped]"]
 
 
 @pytest.mark.parametrize(("standby", "codes"), [(SECOND, []), (STOPPED, ["standby-stopped"])])

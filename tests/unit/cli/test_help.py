@@ -74,7 +74,7 @@ def test_the_overview_names_every_command_on_one_screen(ctl, pages, words):
 
 def test_the_help_hides_exactly_the_aliases():
     assert {path for path, command in COMMANDS.items() if command.hidden} == set(ALIASES)
-    assert {alias.shown.split(" --")[0] for alias in ALIASES.values()} <= set(LISTED)
+    assert {alias.command for alias in ALIASES.values()} <= set(LISTED)
 
 
 @pytest.mark.parametrize("path", LISTED)

@@ -334,7 +334,7 @@ def test_new_keys_name_a_server_that_is_heard_but_does_not_answer(cluster, monke
     ("vip", "router", "why"),
     [
         ("192.0.2.100", ip_address("192.0.2.1"), ""),
-        ("192.0.2.100", None, "this server has no default route"),
+        ("192.0.2.100", None, "this node has no default route"),
         ("2001:db8::100", None, "the VIP is an IPv6 address"),
     ],
 )

@@ -48,7 +48,7 @@ def _create(folder: Path, *more: str) -> list[str]:
 def test_create_says_that_the_first_promotion_follows_the_start(ctl, tmp_path, more):
     out = ctl(*_create(tmp_path, *more)).out
     commands = [line.strip() for line in out.splitlines() if line.startswith("  farmctl ")]
-    assert commands[-2:] == ["farmctl mirror start db", "farmctl promote db --accept first"]
+    assert commands[-2:] == ["farmctl mirror start db", "farmctl node promote db --accept first"]
 
 
 def test_what_is_created_is_in_the_file(ctl, tmp_path):

@@ -13,7 +13,7 @@ from farmd.base.errors import PeerError
 from farmd.cli.errors import ExitCode
 from farmd.cli.logs import logs as output
 from farmd.cli.module.commands import pause, start, swap
-from farmd.cli.report.details import modules as show
+from farmd.cli.report.status import modules as show
 from farmd.cli.session import Session
 from farmd.client import Answer
 from farmd.findings.catalogue.operations import (
@@ -62,7 +62,7 @@ def test_a_start_outlasts_what_it_waits_for(
     nodes_say(monkeypatch, [WAITS, WAITS, WAITS, PRIM], [])
     monkeypatch.setattr("farmd.cli.module.commands._QUIET_S", 0)
     start(SESSION, "db")
-    assert capsys.readouterr() == ("db is PRIM (Ready)\n", "db is WAIT (NotReady): 192.0.2.1 does not answer\n")
+    assert capsys.readouterr() == ("db is PRIMARY (Ready)\n", "db is WAIT (NotReady): 192.0.2.1 does not answer\n")
 
 
 def test_a_start_that_still_waits_says_for_what(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -80,7 +80,7 @@ def test_a_swap_ends_well_when_the_other_node_has_it(
     swap(SESSION, "db")
     said = capsys.readouterr()
     where = "" if is_silent else "db runs on node2 now. Here "
-    assert (said.out, "node2 cannot be asked" in said.err) == (f"{where}db is SECOND (Ready)\n", is_silent)
+    assert (said.out, "node2 cannot be asked" in said.err) == (f"{where}db is STANDBY (Ready)\n", is_silent)
 
 
 def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +95,7 @@ def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch
     [
         ([PRIM | {"state": "ALONE"}], [{}], "node2 cannot be asked"),
         ([PRIM, STARTS, PRIM | {"state": "ALONE"}], [STARTS, {}], "node2 cannot be asked"),
-        ([PRIM, SECOND, PRIM], [STARTS, SECOND], "there db is SECOND"),
+        ([PRIM, SECOND, PRIM], [STARTS, SECOND], "there db is STANDBY"),
     ],
 )
 def test_a_swap_to_a_node_that_fails_says_where_the_module_runs(
@@ -128,7 +128,7 @@ def test_a_swap_that_fails_on_both_nodes_says_where_the_replicated_files_are(mon
 def test_an_interrupted_drill_says_that_it_goes_on(ctl, monkeypatch):
     client = Mock(events=Mock(side_effect=[Mock(data={"events": []}), KeyboardInterrupt]))
     monkeypatch.setattr(Session, "client", lambda _: client)
-    assert "the drill goes on; `farmctl module events db`" in ctl("drill", "db", "--yes", code=ExitCode.INTERRUPTED).err
+    assert "the drill goes on; `farmctl events db`" in ctl("drill", "db", "--yes", code=ExitCode.INTERRUPTED).err
 
 
 def test_pause_on_a_primary_says_how_to_keep_the_standby_from_taking_over(capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import math
 import os
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -41,6 +42,9 @@ def test_an_old_name_answers_as_the_new_one(ctl, farm, node, code):
         ("--wait 5 web", 5),
         ("web --wait=1e3", 1000),
         ("web --no-wait", 0),
+        ("--wait 30s web", 30),
+        ("web --wait=1m30s", 90),
+        ("web --wait 500ms", 0.5),
         ("web --reason --no-wait", 60),
         ("--wait inf -- --no-wait", math.inf),
     ],
@@ -137,3 +141,28 @@ def test_logs_reads_the_journal_without_farmd(tmp_path, monkeypatch, capfd):
 def test_version_needs_no_farmd(ctl, tmp_path):
     said = ctl("--socket", str(tmp_path / "none"), "version", "--json").out
     assert json.loads(said)["data"] == {"farmctl": __version__, "farmd": None}
+
+
+def test_events_are_chosen_by_name_and_age(ctl, farm):
+    for name in ("web", "db", "web"):
+        farm.append("note", f"about {name}", module=name)
+
+    def texts(*words):
+        return [event["text"] for event in json.loads(ctl("events", "--json", *words).out)["data"]["events"]]
+
+    assert texts("web") == texts("web", "--since", "1h") == ["about web"] * 2
+    assert texts("db", "-n", "1") == ["about db"]
+    assert texts("--since", "0") == []
+
+
+def test_all_nodes_answer_with_one_line_of_json_each(ctl, farm, monkeypatch):
+    monkeypatch.setattr(Session, "on", lambda session, _: replace(session, node=None))
+
+    assert [json.loads(line)["kind"] for line in ctl("events", "--node", "all", "--json").out.splitlines()] == [
+        "EventList"
+    ] * 3
+
+
+def test_status_takes_the_name_of_a_node(ctl, farm):
+    assert [line.split()[0] for line in ctl("status", "node2").out.splitlines() if " UP " in line] == ["node2"]
+    assert "There are: node1, node2, node3, default" in ctl("status", "nod", code=ExitCode.NOT_FOUND).err

@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import json
 import signal
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -15,9 +16,10 @@ from farmd.base.errors import DaemonUnreachable, KernelError
 from farmd.base.phrases import duration
 from farmd.cli.main import run
 from farmd.cli.output import Style, age, table
-from farmd.cli.report.status import STATE_COLOURS, render, spell_out_watch
+from farmd.cli.report.status_text import STATE_COLOURS, StatusText
 from farmd.cli.report.why import decisions as why
 from farmd.client import Answer, Client
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
 from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
@@ -30,32 +32,40 @@ from tests.unit.fake_farmd import Served, farm_status, farmctl, line_of, member,
 NOW = "2026-08-01T12:03:12.400Z"
 
 
-def shown(status: FarmStatus, style: Style | None = None) -> str:
-    return render(Answer(status, "node1", NOW, (), {}), style or Style())
+def shown(status: FarmStatus, style: Style | None = None, *, verbose=True, said=None, name=None) -> str:
+    answer = Answer(status, "node1", NOW, (), {})
+    return str(StatusText(answer, said or {}, diagnose(status, said), style or Style(), verbose, name))
 
 
-def test_a_healthy_farm_reads_like_this() -> None:
-    assert shown(farm_status()) == (
+def test_a_healthy_cluster_reads_like_this() -> None:
+    assert shown(farm_status(), verbose=False, said={"node2": farm_status(), "node3": farm_status()}) == (
         """\
-farm web as node1 sees it (serving): healthy
+cluster web as node1 sees it: healthy
 
-SERVICE  VERDICT  ON                      CAUSE
-default  served   node1, node2 and node3  -
+SERVICE  VERDICT  VIP          CAUSE
+default  served   10.77.0.100  -
+
+NODE   STATE  SINCE  CONNECTIONS  SERVICES
+node1  UP     3m12s            4  default 33%
+node2  UP     3m12s            4  default 33%
+node3  UP     3m12s            4  default 33%"""
+    )
+    assert shown(farm_status()).endswith(
+        """\
+GROUP    NODE   WEIGHT  SHARE
+default  node1     100  33.4%
+default  node2     100  33.4%
+default  node3     100  33.4%
+
+RULE  VIP          PORT    AFFINITY   GROUP
+web   10.77.0.100  80/tcp  client-ip  default
 
   view      epoch 12, started 3m12s ago
   lease     valid, 0.41s left
   profile   exclusive
   delivery  flood
   VIPs      10.77.0.100, fd77::100
-  filter    eth0 generic (veth)
-
-NODE   STATE  SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
-node1  UP     3m12s     100  33.4%            4  self
-node2  UP     3m12s     100  33.4%            4  0.05s
-node3  UP     3m12s     100  33.4%            4  0.05s
-
-RULE  VIP          PORT    AFFINITY   GROUP
-web   10.77.0.100  80/tcp  client-ip  default"""
+  filter    eth0 generic (veth)"""
     )
 
 
@@ -77,7 +87,7 @@ def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there()
     status["drills"] = [
         {"module": name, "at": at, "good": True, "text": f"{name} went to node2 and back"} for name in ("db", "removed")
     ]
-    assert shown(status).endswith("default\n\ndb went to node2 and back, 3m12s ago")
+    assert shown(status).endswith("\n\ndb went to node2 and back, 3m12s ago")
     status["modules"][0]["trial"] = {"at": at, "good": True, "text": "db started on a clone", "running": False}
     assert shown(status).endswith("back, 3m12s ago"), "a primary's trial says nothing about its standby"
     status["modules"][0]["state"] = "SECOND"
@@ -99,7 +109,7 @@ def test_a_story_does_not_call_a_farm_unwell_that_has_no_problem_any_more() -> N
         "text": "nothing on node3 listened on web. It is not healthy yet: see `farmctl status`.",
     }
     status = cast(FarmStatus, farm_status() | {"stories": [story]})
-    assert "listened on web. (farmctl story a1)" in shown(status)
+    assert "listened on web. (farmctl why a1)" in shown(status)
     status["problems"] = [{"severity": "error", "text": "nothing listens", "next_step": "Start it"}]
     assert "not healthy yet" in shown(status)
 
@@ -122,43 +132,67 @@ def test_a_farm_with_problems_says_so_first() -> None:
     witness.update({"since": None, "last_heard_seconds": None, "held_connections": None})
     status["members"] = [member(1), draining, gone, witness]
 
-    assert shown(status) == (
+    assert shown(status, verbose=False) == (
         """\
-farm web as node1 sees it (serving): NOT HEALTHY: this node has no lease; node3 is failed
+cluster web as node1 sees it: NOT HEALTHY: this node has no lease; node3 is failed
 
 !! node3 is failed
    -> See whether its farmd runs
 !  the disk is slow
    -> Look at it
 
-  view      epoch 12, started 3m12s ago
-  lease     ended: this node accepts nothing
-  profile   exclusive, exclusive=false
-  delivery  flood
-  VIPs      10.77.0.100, fd77::100
-  filter    eth0 generic (veth)
-
-NODE     ROLE     STATE     SINCE  WEIGHT  SHARE  CONNECTIONS  HEARD
-node1    node     UP        3m12s     100  33.4%            4  self
-node2    node     DRAINING  3m12s     100   0.0%            7  0.05s
-node3    node     FAILED    12s       100  33.4%            -  12s
-witness  witness  UNSEEN    -           -      -            -  never
+NODE     STATE     SINCE  CONNECTIONS  SERVICES
+node1    UP        3m12s            4  -
+node2    DRAINING  3m12s            7  -
+node3    FAILED    12s              -  -
+witness  UNSEEN    -                -  witness
 
 node2 still serves 1 connection of clients that have moved to other nodes"""
     )
+    assert "lease     ended: this node accepts nothing\n  profile   exclusive, exclusive=false" in shown(status)
 
 
-def test_several_groups_get_a_table_of_their_own() -> None:
+def test_without_quorum_no_node_has_a_share():
     status = farm_status()
-    status["groups"] = ["default", "heavy"]
-    status["members"] = [member(1)]
-    status["members"][0]["groups"].append(
-        GroupShare(group="heavy", weight=50, effective_weight=50, buckets=4096, share=1.0)
-    )
+    status["lease"] = {"left_seconds": 0.0, "valid": False}
+    status["members"] = [member(1), member(2, "failed"), member(3, "failed")]
 
-    assert shown(status).split("\n\n")[3:5] == [
-        "NODE   STATE  SINCE  CONNECTIONS  HEARD\nnode1  UP     3m12s            4  self",
-        "GROUP    NODE   WEIGHT   SHARE\ndefault  node1     100   33.4%\nheavy    node1      50  100.0%",
+    assert "%" not in shown(status)
+
+
+def test_a_group_without_rules_is_not_shown():
+    status = farm_status()
+    status["groups"], status["rules"][0]["group"] = ["default", "heavy"], "heavy"
+    for node in status["members"]:
+        node["groups"].append(node["groups"][0] | {"group": "heavy"})
+
+    assert ("default" in shown(status), "heavy  node1     100  33.4%" in shown(status)) == (False, True)
+
+
+@pytest.mark.parametrize(("buckets", "percent"), [(0, 0), (40, 2)])
+def test_a_lowered_weight_reads_as_in_its_event(buckets, percent):
+    status = farm_status() | {"weight_limits": [{"group": "default", "weight": 2, "ceiling": 100, "reason": "slow"}]}
+    status["members"][0]["groups"][0] |= {"buckets": buckets, "share": buckets / 4096, "effective_weight": percent}
+
+    assert f"node1 takes {percent} % of its weight in default: slow" in shown(status)
+
+
+def test_each_cause_is_named_with_its_consequences_beneath():
+    status = farm_status()
+    dead, lags, full = (
+        {"severity": "error", "text": text, "next_step": f"Mend {text}", "code": text}
+        for text in ("dead", "lags", "full")
+    )
+    causes = [Mock(problem=dead, consequences=[lags]), Mock(problem=full, consequences=[])]
+    diagnosis = replace(diagnose(status), causes=causes, problems=[lags, dead, full])
+    text = StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnosis, Style())
+
+    assert list(text._problems()) == [
+        "!! dead [dead]",
+        "   so lags [lags]",
+        "   -> Mend dead",
+        "!! full [full]",
+        "   -> Mend full",
     ]
 
 
@@ -166,6 +200,7 @@ def test_a_server_with_only_a_mirror_is_not_told_to_begin_a_cluster() -> None:
     status = farm_status()
     status["farm"] = ""
     assert "farmctl init" in shown(status)
+    assert shown(status).splitlines()[0] == "node1 is in no cluster"
 
     mirror = {"name": "m", "role": "waiting", "directory": "/srv", "why": "", "wanted": True, "serving": False}
     assert "farmctl init" not in shown(cast(FarmStatus, {**status, "mirrors": [mirror | {"in_sync": False}]}))
@@ -180,7 +215,7 @@ def test_a_removed_server_does_not_call_the_others_failed() -> None:
     assert "failed" not in shown(status).lower()
 
 
-@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current replica yet"), ("light", "on this server only")])
+@pytest.mark.parametrize(("mode", "end"), [("mirror", "has no current replica yet"), ("light", "on this node only")])
 def test_alone_is_explained(mode: str, end: str) -> None:
     module = {"name": "db", "mode": mode, "state": "ALONE", "readiness": "Ready", "trouble": "", "waits_for": ""}
     assert condition(cast(ModuleData, module | {"checks": []})).endswith(end)
@@ -260,7 +295,7 @@ def test_the_command_prints_warnings_on_stderr_and_the_status_on_stdout(farm: Se
     result = farmctl("--socket", str(farm.path), "status")
 
     assert result.returncode == 0
-    assert result.stdout.startswith("farm web as node1 sees it (serving): healthy\n")
+    assert result.stdout.startswith("cluster web as node1 sees it: healthy\n")
     assert result.stderr == "farmctl: warning: the engine is slow\n"
 
 
@@ -281,7 +316,7 @@ def test_check_exits_3_and_still_shows(farm: Served) -> None:
 
     assert result.returncode == 3
     assert "!! node3 is failed" in result.stdout
-    assert result.stderr == "farmctl: farm web: not healthy: node3 is failed. Look at it.\n"
+    assert result.stderr == "farmctl: cluster web: not healthy: node3 is failed. Look at it.\n"
 
 
 @pytest.mark.parametrize(
@@ -371,15 +406,8 @@ def test_watch_outlives_the_daemon(tmp_path: Path) -> None:
                 assert json.loads(line_of(watching.stdout))["kind"] == "FarmStatus"
 
 
-def test_watch_needs_no_number() -> None:
-    assert list(spell_out_watch(["status", "--watch"])) == ["status", "--watch=2"]
-    assert list(spell_out_watch(["status", "--watch", "--json"])) == ["status", "--watch=2", "--json"]
-    assert list(spell_out_watch(["status", "--watch", "0.5"])) == ["status", "--watch", "0.5"]
-    assert list(spell_out_watch(["lab", "exec", "n1", "--", "x", "--watch"]))[-1] == "--watch"
-
-
 def test_every_state_of_a_server_has_a_colour() -> None:
-    assert set(STATE_COLOURS) == {state.upper() for state in MemberState}
+    assert set(STATE_COLOURS) >= {state.upper() for state in MemberState}
 
 
 @pytest.mark.parametrize(
@@ -406,7 +434,7 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     assert run(["status"]) != 0
     said = capsys.readouterr()
     rows = [line.split() for line in said.out.splitlines()]
-    assert [(*row[:3], row[-2]) for row in rows if "shop" in row] == [("shop", "farm", "UP", "no")]
+    assert [(*row[:4], row[-2]) for row in rows if "shop" in row] == [("shop", "node1", "farm", "UP", "no")]
     assert ["data", "PRIMARY", "/srv", "in", "sync"] in rows
     assert "the membership engine: it does not run" in said.err
 

@@ -42,7 +42,7 @@ def test_farmctl_writes_what_a_server_says(tmp_path: Path) -> None:
         assert run(["--socket", str(farm.path), "support", str(file)]) == 0
         assert run(["--socket", str(farm.path), "support", str(file)]) == 8  # It overwrites nothing.
     found = texts(file.read_bytes())
-    assert "farm web as node1 sees it" in found["node1/status.txt"]
+    assert "cluster web as node1 sees it" in found["node1/status.txt"]
     assert "Linux" in found["node1/system.txt"]
     assert found["node1/missing.txt"] == "no-such-command: it cannot be run: No such file or directory\n"
 

@@ -15,7 +15,7 @@ import pytest
 
 from farmd.base.errors import PeerError, Refused
 from farmd.cli.output import Style
-from farmd.cli.report.status import render
+from farmd.cli.report.status_text import StatusText
 from farmd.client import Answer
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.config.module.values import ModuleRule
@@ -29,6 +29,7 @@ from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.eligibility import Eligibility
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.directories import NO_ROOM_TO_COPY
 from farmd.findings.catalogue.module_commands import (
     MODULE_IS_STOPPED,
@@ -501,7 +502,7 @@ async def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, i
     }
     problems = [*shown.problems, *module_problems([module])]
     status: Any = fake_farmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
-    text = render(Answer(status, "node1", NOW, (), {}), Style(False))
+    text = str(StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnose(status), Style(False), verbose=True))
 
     assert text.count(reason) == 1
     step = f"Fix this, then it starts by itself: {reason}. See the log"

@@ -12,13 +12,12 @@ import pytest
 
 from farmd.base.net.codec import from_json, to_json
 from farmd.cli.cluster import configuration
-from farmd.cli.report.status import _facts
+from farmd.cli.report.status_text import facts
 from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.operations import VOTERS_LATE
-from farmd.findings.verdict import verdict
 from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, NodeId
 from farmd.model.view import VoterSet
@@ -49,9 +48,7 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
     early, late = (shown(report({0}, late=(2,), for_s=for_s)) for for_s in (1, 6))
 
     assert [member["voter"] for member in early["members"]] == [True, False, False]
-    assert "voters    node1 (a change of the voters has not ended)" in _facts(
-        early, "2026-12-24T12:00:00.000Z", verdict(early)
-    )
+    assert dict(facts(early, "2026-12-24T12:00:00.000Z"))["voters"] == "node1 (a change of the voters has not ended)"
     assert unhealthy(early) == []
     assert unhealthy(late) == [
         "the voters of farm.toml are not in force: the farm still needs a majority of node1, "

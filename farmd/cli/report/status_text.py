@@ -1,0 +1,287 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The text of `farmctl status`: the causes of all problems, then services and nodes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.base.phrases import counted, duration, some_of
+from farmd.base.terminal import printable
+from farmd.cli.module_text import mirrors_table, modules_table
+from farmd.cli.output import Style, age, table
+from farmd.diagnosis import ClusterDiagnosis, NodeStanding
+from farmd.findings.trials import drill_summary, failure_of
+from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.operations.module_condition import fault_of
+from farmd.operations.pairs import modules_of
+from farmd.traffic.rates import count_text, percent_text, time_text
+
+if TYPE_CHECKING:
+    from farmd.client import Answer
+    from farmd.model.answers import FarmStatus, ModuleData, ProblemData
+    from farmd.operations.pairs import Said
+
+STATE_COLOURS = {
+    **dict.fromkeys(("UP", "served", "current"), "green"),
+    **dict.fromkeys(("DRAINING", "DRAINED", "JOINING", "LEFT", "UNHEARD", "at-risk"), "yellow"),
+    **dict.fromkeys(("UNFIT", "FAILED", "UNSEEN", "down", "behind"), "red"),
+}
+_FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE", "VERSION")
+
+
+@dataclass(frozen=True, slots=True)
+class StatusText:
+    """What the nodes have said, its diagnosis, and how much of it to show."""
+
+    answer: Answer[FarmStatus]
+    said: Said
+    diagnosis: ClusterDiagnosis
+    style: Style
+    verbose: bool = False
+    name: str | None = None
+    """Show only what concerns this module, mirror, node or shared path. All problems are shown nevertheless."""
+
+    def __str__(self) -> str:
+        status = self.answer.data
+        unasked = sorted(f"?  {why}" for why in self.said.values() if isinstance(why, str))
+        blocks = [self._headline(), "\n".join(self._problems()), "\n".join(unasked)]
+        # A node that was removed hears nobody, but the others have not failed.
+        is_member = status["farm"] and not any(problem.get("explains_all") for problem in status["problems"])
+        if is_member:
+            blocks += [self._services(), self._nodes()]
+        blocks += [self._modules(is_detailed=self._is_detailed or not is_member), self._mirrors()]
+        if is_member and self._is_detailed:
+            blocks += [self._shared_paths(), self._shares(), self._rules(), self._facts()]
+        if is_member:
+            blocks.append("\n".join([*self._share_notes(), *self._drills(), *self._last_story()]))
+        return "\n\n".join(filter(None, blocks))
+
+    @property
+    def _is_detailed(self) -> bool:
+        return self.verbose or self.name is not None
+
+    def _is_wanted(self, *names: str) -> bool:
+        return self.name is None or self.name in names
+
+    def _age(self, at: str | None) -> str:
+        return age(at, self.answer.generated_at)
+
+    def _table(self, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+        return table(head, rows, right=_FIGURES, style=self.style, colours=STATE_COLOURS) if rows else ""
+
+    def _headline(self) -> str:
+        status, style = self.answer.data, self.style
+        health = style("healthy", "green")
+        if not self.diagnosis.is_healthy:
+            health = f"{style('NOT HEALTHY', 'red')}: {self.diagnosis.summary}"
+        node = style(self.answer.node, "bold")
+        if status["phase"] == "left":
+            return f"{node} has left the cluster: {health}"
+        if status["farm"]:
+            phase = "" if status["phase"] == "serving" else f" ({status['phase']})"
+            return f"cluster {style(status['farm'], 'bold')} as {self.answer.node} sees it{phase}: {health}"
+        if status.get("mirrors"):  # A mirror needs no cluster.
+            return f"{node}, with mirrors but in no cluster: {health}"
+        step = "`farmctl init` makes it the first node of a cluster; `farmctl join` lets it into one"
+        return f"{node} is in no cluster{'' if self.diagnosis.is_healthy else f': {health}'}\n   -> {step}"
+
+    def _problems(self) -> Iterator[str]:
+        """Each cause with its consequences beneath it. Causes with the same remedy stand together, above it."""
+        found = [(cause.problem, cause.consequences) for cause in self.diagnosis.causes]
+        placed = [problem for cause, consequences in found for problem in (cause, *consequences)]
+        found += [(problem, ()) for problem in self.diagnosis.problems if problem not in placed]
+        by_remedy: dict[tuple[bool, str], list[str]] = {}
+        for cause, consequences in sorted(found, key=lambda pair: pair[0]["severity"] != "error"):
+            is_error = cause["severity"] == "error"
+            mark = self.style("!!", "red") if is_error else self.style("! ", "yellow")
+            lines = by_remedy.setdefault((is_error, cause["next_step"]), [])
+            lines += [f"{mark} {_with_code(cause)}", *(f"   so {_with_code(problem)}" for problem in consequences)]
+        for (_, remedy), lines in by_remedy.items():
+            yield from lines
+            if remedy:
+                yield f"   -> {remedy}"
+        if code := next((cause["code"] for cause, _ in found if cause.get("runbook")), ""):
+            yield f"   More: farmctl help {code}"
+
+    def _services(self) -> str:
+        """One line a service, with its traffic if any service has some."""
+        services = [row for row in self.diagnosis.rows if self._is_wanted(row.name)]
+        has_traffic = any(row.traffic and row.traffic.bytes_per_second for row in services)
+        rows = []
+        for service in services:
+            figures = [""] * 4 if has_traffic else []
+            if has_traffic and (rates := service.traffic):
+                figures = [count_text(rates.requests_per_second), count_text(rates.bytes_per_second)]
+                figures += [time_text(rates.response_mean_seconds), percent_text(rates.error_ratio)]
+            vips = dict.fromkeys(rule["vip"] for rule in self.answer.data["rules"] if rule["group"] == service.name)
+            rows.append((service.name, service.state, some_of(list(vips), 2), *figures, service.code))
+        return self._table(("SERVICE", "VERDICT", "VIP", *(_FIGURES[:4] if has_traffic else ()), "CAUSE"), rows)
+
+    def _nodes(self) -> str:
+        """One line a node, with its part in each service."""
+        parts: dict[str, list[str]] = {}
+        for service in self.diagnosis.rows:
+            for row in service.nodes:
+                is_plain = row.state is NodeStanding.SERVING or isinstance(row.state, MemberState)
+                words = [] if is_plain else [str(row.state)]
+                if row.node in self.diagnosis.of(service.name).nodes and row.state is not NodeStanding.PRIMARY:
+                    words.append(percent_text(row.assigned_share))
+                if any(words) and self._is_wanted(service.name, row.node):
+                    parts.setdefault(row.node, []).append(" ".join([service.name, *words]))
+        rows = []
+        for member in self.answer.data["members"]:
+            name, connections, heard_s = member["name"], member["connections"], member["last_heard_seconds"]
+            heard = "self" if member["self"] else "never" if heard_s is None else duration(round(heard_s, 2))
+            does = ", ".join(parts.get(name, ())) if member["role"] == Role.NODE else member["role"]
+            cells = [name, member["state"].upper(), self._age(member["since"]), *[heard] * self.verbose]
+            if self._is_wanted(name) or name in parts:
+                rows.append([*cells, "" if connections is None else str(connections), does])
+        return self._table(("NODE", "STATE", "SINCE", *["HEARD"] * self.verbose, "CONNECTIONS", "SERVICES"), rows)
+
+    def _placed_modules(self) -> list[tuple[str, str, ModuleData | str]]:
+        """(module, node, its state there). A text says why the state of a mirror module is not known."""
+        found: dict[tuple[str, str], ModuleData | str] = {}
+        for node, status in {**self.said, self.answer.node: self.answer.data}.items():
+            if not isinstance(status, str):
+                found |= {(module["name"], node): module for module in status.get("modules", ())}
+        found |= {(name, node): module for name, node, module in modules_of(self.answer.data, self.said)}
+        return [(*place, found[place]) for place in sorted(found) if self._is_wanted(*place)]
+
+    def _modules(self, *, is_detailed: bool) -> str:
+        """Without details, only the modules that are not ready on some node."""
+        placed = self._placed_modules()
+        odd = {
+            name for name, _, data in placed if isinstance(data, str) or data["readiness"] != "Ready" or fault_of(data)
+        }
+        shown = [module for module in placed if is_detailed or module[0] in odd]
+        return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
+
+    def _mirrors(self) -> str:
+        """Those of this node. A module's mirror is a detail."""
+        status = self.answer.data
+        hidden = () if self.verbose else status.get("pairs", ())
+        mirrors = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in hidden]
+        return mirrors_table(mirrors) if self._is_wanted(self.answer.node) else ""
+
+    def _shared_paths(self) -> str:
+        statuses = self.diagnosis.statuses
+        paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
+        websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
+        rows = []
+        for node, path in paths:
+            # A node that has just come back has not yet heard of newer versions.
+            is_behind = any(other["path"] == path["path"] and other["version"] > path["version"] for _, other in paths)
+            state = "behind" if is_behind and path["state"] == "current" else path["state"]
+            changed = f"{counted(path['change_count'], 'change')} not published" if path["change_count"] else ""
+            trouble = ": ".join(filter(None, (changed, path["cause"] if changed or state != "current" else "")))
+            if self._is_wanted(node, path["path"], *websites):
+                rows.append((printable(path["path"]), node, str(path["version"] or ""), state, printable(trouble)))
+        return self._table(("PATH", "NODE", "VERSION", "STATE", "TROUBLE"), sorted(rows))
+
+    def _shares(self) -> str:
+        """Weights and shares in the groups that have a rule. A view without a lease gives nobody a share."""
+        view = self.diagnosis.view
+        used = {rule["group"] for rule in view["rules"]}
+        rows = []
+        for member in view["members"]:
+            counts = view["lease"]["valid"] and member["state"] not in SILENT
+            for part in member["groups"]:
+                if part["group"] in used and part["weight"] and self._is_wanted(part["group"], member["name"]):
+                    share = f"{part['share']:.1%}" if counts else ""
+                    rows.append((part["group"], member["name"], str(part["weight"]), share))
+        return self._table(("GROUP", "NODE", "WEIGHT", "SHARE"), sorted(rows))
+
+    def _rules(self) -> str:
+        rows = [
+            (rule["name"], rule["vip"], f"{rule['ports']}/{rule['protocol']}", rule["affinity"], rule["group"])
+            for rule in self.answer.data["rules"]
+            if self._is_wanted(rule["group"])
+        ]
+        return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
+
+    def _facts(self) -> str:
+        """Those of the node that is named, or else of the answering one."""
+        status = self.answer.data if self._is_wanted(self.answer.node) else self.said.get(self.name or "", "")
+        if isinstance(status, str):
+            return ""
+        return "\n".join(f"  {name:<9} {text}" for name, text in facts(status, self.answer.generated_at) if text)
+
+    def _share_notes(self) -> Iterator[str]:
+        """The connections for which a drain waits, and the weights that farmd has lowered."""
+        for member in self.answer.data["members"]:
+            if count := member["held_connections"]:
+                kept = counted(count, "connection")
+                yield f"{member['name']} still serves {kept} of clients that have moved to other nodes"
+        for node, status in self.diagnosis.statuses.items():
+            for limit in status.get("weight_limits", ()):
+                # A node that gets no clients keeps a small weight, with which it serves if it is the last one.
+                serves = node in self.diagnosis.of(limit["group"]).nodes
+                percent = round(100 * limit["weight"] / max(limit["ceiling"], 1)) if serves else 0
+                yield f"{node} takes {percent} % of its weight in {limit['group']}: {printable(limit['reason'])}"
+
+    def _drills(self) -> Iterator[str]:
+        """When each standby last passed its drill. The details have the results that are not among the problems."""
+        placed = self._placed_modules()
+        for drill in self.answer.data.get("drills", ()):
+            if self._is_detailed and any(name == drill["module"] for name, _, _ in placed):
+                yield f"{drill['text']}, {self._age(drill['at'])} ago"
+        for _, node, module in placed:
+            if not isinstance(module, str) and (summary := drill_summary(module, lambda at: f"{self._age(at)} ago")):
+                yield f"{node}: {summary}"
+                last = module["trial"]
+                if last["at"] and (
+                    self._is_detailed if last["good"] else not (failure_of(last) or last.get("automatic"))
+                ):
+                    yield f"  {last['text']}"
+
+    def _last_story(self) -> Iterator[str]:
+        stories = [
+            story for story in self.answer.data.get("stories", ()) if self._is_wanted(story["about"], *story["nodes"])
+        ]
+        for story in stories[-1:]:
+            yield f"{self._age(story['at'])} ago: {self.diagnosis.updated(story)['text']} (farmctl why {story['id']})"
+
+
+def _with_code(problem: ProblemData) -> str:
+    return f"{problem['text']} [{problem['code']}]" if problem.get("code") else problem["text"]
+
+
+def facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
+    """Yield a name and a text for each part of one node's machinery: its view, lease, filter and open conditions."""
+    view, lease, members = status["view"], status["lease"], status["members"]
+    if view is None:
+        yield "view", "none yet"
+    else:
+        since = f" {age(view['since'], now)} ago" if view["since"] else ""
+        yield "view", f"epoch {view['epoch']}, {'started' if view['started'] else 'not in force yet, proposed'}{since}"
+    is_external = status["delivery"] == "external"
+    if lease["valid"]:
+        yield "lease", f"valid, {duration(lease['left_seconds'])} left"
+    elif any(member["self"] and member["role"] != Role.NODE for member in members):
+        yield "lease", "none needed: a witness only votes"
+    else:
+        yield (
+            "lease",
+            "ended: " + ("the health URLs of this node say 503" if is_external else "this node accepts nothing"),
+        )
+    voters = ", ".join(member["name"] for member in members if member["voter"])
+    if "voter_change" in status:
+        yield "voters", f"{voters} (a change of the voters has not ended)"
+    elif not all(member["voter"] for member in members):
+        yield "voters", voters
+    yield "profile", f"{status['profile']}{'' if status['exclusive'] else ', exclusive=false'}"
+    yield "delivery", status["delivery"]
+    yield "VIPs", ", ".join(status["vips"])
+    yield "health", status.get("health", "")
+    if is_external:
+        yield "filter", "none: a load balancer outside decides, by the health URLs"
+    for attached in status["filter"]:
+        reason = f" ({attached['reason']})" if attached["reason"] else ""
+        yield "filter", f"{attached['interface']} {attached['mode']}{reason}"
+    here = {module["name"] for module in status.get("modules", ())}
+    for condition in status.get("conditions", ()):
+        name, group, finding = condition["name"], condition["group"], condition["finding"]
+        if finding and (name != "module" or group in here):  # Another node's module is never met here.
+            yield "condition", f"{name} of {group} is {condition['state']}: {printable(finding['text'])}"

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Follows a module's switchover on both nodes, and says where the module runs if it does not end well."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from farmd.base.errors import FarmError
+from farmd.findings.catalogue.operations import (
+    SWITCHOVER_CAME_BACK,
+    SWITCHOVER_DID_NOT_START,
+    SWITCHOVER_NO_STANDBY_YET,
+    SWITCHOVER_NOT_HEALTHY,
+    SWITCHOVER_NOT_LEFT,
+)
+from farmd.operations.module_condition import condition, start_failure
+from farmd.operations.progress import wait_until
+
+if TYPE_CHECKING:
+    from farmd.client import Client
+    from farmd.model.answers import ModuleData
+
+
+def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
+    """Wait until the peer serves the module and this node is standby. Returns the module here; raises FarmError."""
+    first = here.module(module)
+    mine, me, peer = first.data, first.node, first.data["peer"]
+    failure = on_peer = ""
+    has_left = is_back = runs_there = False
+
+    def is_settled() -> bool:
+        nonlocal mine, on_peer, failure, has_left, is_back, runs_there
+        try:
+            theirs = there.module(module).data
+            on_peer = f"there {condition(theirs)}"
+        except FarmError as error:
+            theirs, on_peer = None, f"{peer} cannot be asked ({error.cause})"
+        mine = here.module(module).data
+        has_left = has_left or mine["state"] == "SECOND"
+        # The module may leave and come back while farmctl waits for the answer of a dead peer.
+        is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
+        if theirs is None:
+            return is_back
+        failure, runs_there = start_failure(theirs), theirs["serving"]
+        if failure:
+            return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
+        return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
+
+    is_over = wait_until(is_settled, wait_s)
+    if failure:
+        raise SWITCHOVER_DID_NOT_START.error(
+            module=module,
+            me=me,
+            peer=peer,
+            cause=failure,
+            is_back=mine["serving"],
+            here="" if mine["serving"] else condition(mine),
+        )
+    if is_back:
+        raise SWITCHOVER_CAME_BACK.error(module=module, me=me, peer=peer, on_peer=on_peer)
+    if not is_over and mine["state"] in ("PRIM", "ALONE"):
+        raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(mine))
+    if not is_over:
+        raise (SWITCHOVER_NO_STANDBY_YET if runs_there else SWITCHOVER_NOT_HEALTHY).error(
+            module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(mine)
+        )
+    return mine
+
+
+def await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:
+    """Wait until the peer serves a single-instance module. Raises FarmError."""
+    if not wait_until(lambda: there.module(module).data["serving"], wait_s):
+        raise SWITCHOVER_NOT_HEALTHY.error(
+            module=module,
+            peer=peer,
+            within_s=wait_s,
+            on_peer=f"there {condition(there.module(module).data)}",
+            here=condition(here.module(module).data),
+        )
