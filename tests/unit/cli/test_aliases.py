@@ -106,6 +106,13 @@ def test_an_alias_with_a_function_of_its_own_keeps_its_json_and_exit_codes(old, 
         ctl(*old.split(), "gone", code=ExitCode.NOT_FOUND)
 
 
+def test_module_list_keeps_its_columns_and_words(ctl, monkeypatch):
+    monkeypatch.setenv("FARMCTL_SOCKET", "api.sock")
+    monkeypatch.setattr(Client, "modules", lambda _: Answer(DATA["ModuleList"], "node1", NOW, (), {}))
+
+    assert ctl("module", "list").out.splitlines()[1] == "db      mirror  PRIM   Ready  0s     yes      -"
+
+
 def test_the_table_has_every_verb():
     listed = {place_of(path) for path in (*COMMANDS, *ALIASES)}
     package = Path(farmd.cli.__file__).parent
