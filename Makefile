@@ -98,6 +98,7 @@ docs: setup
 	@$(BIN)/python -m tests.diagrams
 	@$(BIN)/python -m bench.figures
 	@$(BIN)/python packaging/dashboard.py
+	@$(BIN)/python packaging/alerts.py
 	@$(BIN)/python packaging/manual.py --reference --check --site .build/manual
 
 figures: deb

@@ -134,7 +134,7 @@ class Client:
         """Ask the members besides the one that gave `status`, all at once. A text says why one gave no status."""
         from threading import Thread
 
-        from farmd.findings.verdict import nodes_to_ask
+        from farmd.diagnosis import nodes_to_ask
 
         said: dict[str, FarmStatus | str] = {}
 

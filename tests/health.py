@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The verdict on a status, as tests compare it."""
 
-from farmd.findings.verdict import verdict
+from farmd.diagnosis import diagnose
 
 
 def unhealthy(status, said=None):
     """Why the cluster is not healthy, seen from the node that answered; empty if it is."""
-    return [one["text"] for one in verdict(status, said).reasons]
+    return [one["text"] for one in diagnose(status, said).reasons]

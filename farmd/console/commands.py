@@ -15,6 +15,7 @@ from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.overview import node_href
 from farmd.console.views.replicas import ReplicaPair, pair, pairs
+from farmd.diagnosis.fates import takes_over
 from farmd.findings.catalogue.console import (
     COMPARISON_NOT_IN_SYNC,
     NO_COMMAND_OF_BARE_MIRROR,
@@ -24,7 +25,6 @@ from farmd.findings.catalogue.console import (
     NOT_A_WEIGHT,
 )
 from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
-from farmd.findings.fates import takes_over
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData, PredictionData
 from farmd.model.nodes import MAX_WEIGHT, SILENT, MemberChange, Role

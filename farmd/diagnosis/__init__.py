@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Says from the statuses of all nodes whether each service is served, and what causes each problem. Pure.
 
-`diagnose` is the one entry, and `ClusterDiagnosis` its result. Readers import everything from here.
+Start in `result`, whose `diagnose` is the one entry. `docs/design/diagnosis.md` explains the steps.
 """
 
-from farmd.diagnosis.result import ClusterDiagnosis, ProblemCause, diagnose
-from farmd.findings.causes import Impact
-from farmd.findings.fates import ServiceFate
-from farmd.findings.service_table import NodeRow, NodeStanding, ServiceRow
-from farmd.findings.verdict import ServiceState, ServiceVerdict, nodes_to_ask
+from farmd.diagnosis.cluster import nodes_to_ask
+from farmd.diagnosis.fates import ServiceFate
+from farmd.diagnosis.result import ClusterDiagnosis, diagnose
+from farmd.diagnosis.table import NodeRow, NodeStanding, ServiceRow
+from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
+from farmd.diagnosis.wording import ProblemCause
+from farmd.findings.finding import Impact
 
 __all__ = [
     "ClusterDiagnosis",

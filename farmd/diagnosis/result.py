@@ -1,70 +1,123 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The diagnosis of a cluster, as all its readers get it."""
+"""The diagnosis of a cluster, and the steps that make it. The same statuses give the same one on every node."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from farmd.findings import causes as ranked
-from farmd.findings.finding import Severity, Subject
-from farmd.findings.service_table import ServiceRow, service_table
-from farmd.findings.verdict import HealthVerdict, verdict
+from farmd.compat.stories import completed_story
+from farmd.diagnosis import rules
+from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, is_explained, read_cluster, view_of
+from farmd.diagnosis.table import ServiceRow, service_table
+from farmd.diagnosis.verdict import HealthJudge, ServiceState, ServiceVerdict
+from farmd.diagnosis.wording import ProblemCause, Wording, summary
+from farmd.model.storydata import StoryData, with_sentences
 
 if TYPE_CHECKING:
+    from farmd.diagnosis.causes import CauseFinder
     from farmd.model.answers import FarmStatus, ProblemData
 
 
 @dataclass(frozen=True, slots=True)
-class ProblemCause(ranked.RootCause):
-    """A problem that no other problem explains. It has `code`, `impact`, `nodes`, `services` and `problem`, too."""
+class ClusterDiagnosis:
+    """`reasons` say why the cluster is not healthy, the gravest first. `remedy` is that of the first."""
 
-    consequences: Sequence[ProblemData] = ()
-    """The problems that only follow from it."""
+    reasons: Sequence[ProblemData] = ()
+    remedy: str = ""
+    services: Sequence[ServiceVerdict] = ()
+    problems: Sequence[ProblemData] = ()
+    """Those of all nodes, errors first, without those that only repeat another."""
+    causes: Sequence[ProblemCause] = ()
+    """The gravest first. Each service that is down is in exactly one with the impact `down`."""
+    needed_voters: Sequence[str] = ()
+    """The members whose failure would stop all nodes."""
+    statuses: Mapping[str, FarmStatus] = field(default_factory=dict, compare=False)
+    """What it was made from, by node."""
 
     @property
-    def subject(self) -> Subject:
-        """What it is about."""
-        return Subject(self.nodes, self.services)
-
-    @property
-    def identity(self) -> tuple[str, Subject]:
-        """Equal for as long as it is the same fault, whatever its text says."""
-        return self.code, self.subject
-
-    @property
-    def severity(self) -> Severity:
-        """An error or a warning."""
-        return Severity(self.problem["severity"])
+    def is_healthy(self) -> bool:
+        """Whether there is no reason to say otherwise."""
+        return not self.reasons
 
     @property
     def text(self) -> str:
-        """What is wrong."""
-        return self.problem["text"]
+        """All reasons."""
+        return "; ".join(reason["text"] for reason in self.reasons)
 
     @property
-    def remedy(self) -> str:
-        """What to do."""
-        return self.problem["next_step"]
+    def summary(self) -> str:
+        """The first reasons, on one line."""
+        return summary(self.reasons)
 
-
-@dataclass(frozen=True, slots=True)
-class ClusterDiagnosis(HealthVerdict):
-    """The cluster's health (`is_healthy`, `summary`, `as_data`), its `services`, its `problems` and their `causes`."""
-
-    causes: Sequence[ProblemCause] = ()
-    """The gravest first. Each service that is down is in one with the impact `down`."""
+    @property
+    def view(self) -> FarmStatus:
+        """The status whose members and shares count."""
+        return view_of(self.statuses)
 
     @property
     def rows(self) -> list[ServiceRow]:
         """Each service's state and traffic by node, with the `code` of its gravest cause."""
-        return service_table(self, self.causes)
+        return service_table(self.statuses, self.services, self.causes)
+
+    def of(self, name: str) -> ServiceVerdict:
+        """Return the verdict on a service. One that no node knows is down."""
+        named = (service for service in self.services if service.name == name)
+        return next(named, ServiceVerdict(name, ServiceState.DOWN))
+
+    def named(self, state: ServiceState) -> list[str]:
+        """Return the names of the services in this state."""
+        return [service.name for service in self.services if service.state is state]
+
+    def updated(self, story: StoryData) -> StoryData:
+        """Return a story without its sentence that a service has not recovered yet, if it has by now."""
+        whole = completed_story(story)
+        if whole["present"] and (self.is_healthy or story["nodes"][0] in self.of(story["about"]).nodes):
+            kept = [sentence for place, sentence in enumerate(whole["sentences"]) if place != whole["lasting"]]
+            return with_sentences({**whole, "needs_help": False}, kept)
+        return story
+
+    def as_data(self) -> dict[str, object]:
+        """Return its keys in a `FarmStatus`."""
+        # Release f4aa1ade undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
+        reasons = [{key: value for key, value in reason.items() if key != "values"} for reason in self.reasons]
+        keys = ("name", "state", "nodes", "why", "code")
+        verdicts = [{key: getattr(service, key) for key in keys} for service in self.services]
+        return {"healthy": self.is_healthy, "unhealthy_because": reasons, "verdicts": verdicts}
 
 
 def diagnose(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = None) -> ClusterDiagnosis:
     """Judge the cluster by one node's status and those of the `others`. A text stands for a node that gave none."""
-    health = verdict(status, others)
-    found = ranked.root_causes(health)
-    causes = [ProblemCause(cause.problem, cause.impact, cause.nodes, cause.services) for cause in found]
-    return ClusterDiagnosis(**{field.name: getattr(health, field.name) for field in fields(health)}, causes=causes)
+    cluster = read_cluster(status, others or {})
+    observed = rules.all_problems(cluster)
+    suspects = [*observed, *rules.stopped_modules(cluster)]
+    stand_in = _cause_finder(suspects, cluster).stand_in if suspects else lambda observation: observation
+    judge = HealthJudge(cluster, observed, [] if is_explained(status) else list(rules.not_serving(cluster)), stand_in)
+    reasons = judge.reasons()
+    judged = {service: judge.judge(serving) for service, serving in cluster.services.items()}
+    down = [service for service, (state, _, _) in judged.items() if state is ServiceState.DOWN]
+    faults = _cause_finder(suspects, cluster).faults(suspects, down, reasons) if suspects or down or reasons else []
+    listed = [problem for problem in observed if stand_in(problem) is problem]
+
+    wording = Wording(len(cluster.statuses))
+    problems = wording.merge(listed)
+    wording.merge(observed)
+    services = []
+    for name, (state, gravest, if_fails) in judged.items():
+        why, code = (wording.of(gravest)["text"], gravest.code) if gravest else ("", "")
+        services.append(ServiceVerdict(name, state, cluster.services[name].nodes, why, code, if_fails))
+    causes = []
+    for fault in faults:
+        causes.append(
+            ProblemCause(wording.of(fault.first), fault.impact, fault.subject, wording.of_all(fault.consequences))
+        )
+    remedy = wording.remedy(reasons[0], problems) if reasons else ""
+    voters, statuses = judge.needed_voters, cluster.statuses
+    return ClusterDiagnosis(wording.of_all(reasons), remedy, services, problems, causes, voters, statuses)
+
+
+def _cause_finder(suspects: Sequence[ObservedFinding], cluster: AskedCluster) -> CauseFinder:
+    from farmd.diagnosis.causes import CauseFinder  # Loads much of the catalogue: a calm cluster needs none of it.
+
+    return CauseFinder(suspects, cluster)

@@ -20,11 +20,11 @@ from farmd.config.farm.values import ClusterConfig, FarmConfig, Member
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, load
 from farmd.config.text_file import decode_anyhow
+from farmd.diagnosis import ClusterDiagnosis, diagnose
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.farm import HEARD
 from farmd.filter.routes import peer_macs
 from farmd.findings.catalogue.tools import DOCTOR_CANNOT_READ
-from farmd.findings.verdict import HealthVerdict, verdict
 from farmd.host.frames import claims, gateway
 from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
@@ -82,14 +82,14 @@ def daemon_states(config: ClusterConfig) -> dict[str, str]:
     return {member["name"]: member["state"] for member in status["members"]}
 
 
-def cluster_verdict(socket: Path) -> HealthVerdict:
+def cluster_verdict(socket: Path) -> ClusterDiagnosis:
     """Return the verdict of `farmctl status`; an empty one without a farmd."""
     client = Client(socket, _API_TIMEOUT_S)
     try:
         status = client.status().data
     except FarmError:
-        return HealthVerdict()
-    return verdict(status, client.other_statuses(status))
+        return ClusterDiagnosis()
+    return diagnose(status, client.other_statuses(status))
 
 
 def mirrors(socket: Path) -> list[MirrorData]:

@@ -10,6 +10,8 @@ from typing import TypeVar
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
+from farmd.diagnosis import ServiceState
+from farmd.diagnosis.verdict import RISK_WARNINGS
 from farmd.doctor import (
     ask_farm,
     ask_health,
@@ -33,7 +35,6 @@ from farmd.findings.catalogue.host import MIRROR_PORT_CLOSED, PORT_CLOSED
 from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
 from farmd.findings.catalogue.tools import FLOOD_TEST_NOT_NEEDED
 from farmd.findings.finding import Severity, parts_of
-from farmd.findings.verdict import RISK_WARNINGS, ServiceState
 from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places

@@ -6,13 +6,14 @@
     MEMBER_LEFT(node="node2")             a Finding: for `status`, or for an event
     raise NO_SUCH_NODE.error(name=name)   a FarmError that carries the code and the values
 
-Some values also name the subject: `node` is the member that the finding is about, and `module`, `mirror` or `group`
-is the service. `peer` is a subject only for `caused_by`. A server that is merely mentioned has another name, like `me`.
+The names of some values declare the subject. `node`, `server` or `peer` is where something is wrong; without one, that
+is the node that reports it. `module`, `mirror`, `group` or `groups` is the service, and `_RESOURCE_KEYS` name the rest.
+A server that is merely mentioned has another name, like `me`. `farmd.diagnosis.links` says which kind explains which.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum
 from typing import TYPE_CHECKING, Any
@@ -22,7 +23,9 @@ from farmd.base.errors import FarmError, Refused, error_from, option_to
 from farmd.findings.template import fill
 
 if TYPE_CHECKING:
-    from farmd.model.answers import ProblemData
+    from farmd.model.answers import ProblemData, SubjectData
+
+_RESOURCE_KEYS = ("path", "folder", "check", "rules", "vip", "protocol", "port", "address", "interface")
 
 
 class Severity(StrEnum):
@@ -35,6 +38,16 @@ class Severity(StrEnum):
     """A command was not carried out."""
 
 
+class Impact(StrEnum):
+    """What a cause means for clients, the gravest first."""
+
+    DOWN = "down"
+    AT_RISK = "at-risk"
+    WARNING = "warning"
+    PLANNED = "planned"
+    """People have ordered it, or it ends by itself."""
+
+
 @dataclass(frozen=True, slots=True, order=True)
 class Subject:
     """What a finding is about. With the code it identifies the finding; the text never does."""
@@ -44,6 +57,10 @@ class Subject:
     """Without any, it concerns all that its nodes do."""
     resource: str = ""
     """Such as a path, a port or an address."""
+
+    def as_data(self) -> SubjectData:
+        """Return it for a status."""
+        return {"nodes": list(self.nodes), "services": list(self.services), "resource": self.resource}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +76,8 @@ class FindingKind:
     """The page of the manual that helps, without folder and suffix."""
     action: str = ""
     """The command that helps, for the console's button: `ProblemData.order`."""
-    caused_by: tuple[FindingKind, ...] = ()
-    """It is hidden while one of these is open for the same subject."""
+    nodes_in: str = "node"
+    """The value that names the nodes of its subject, if that is not one of the usual three."""
     explains_all: bool = False
     """It hides every other finding."""
     events: tuple[str, ...] = ()
@@ -144,6 +161,17 @@ class Finding:
         """The module, mirror or group that it is about; "" if it names none."""
         return next((str(self.values[key]) for key in ("module", "mirror", "group") if key in self.values), "")
 
+    @property
+    def subject(self) -> Subject:
+        """What it is about. Without nodes, it is about the node that reports it."""
+        values = self.values
+        nodes: Any = next(
+            (values[key] for key in (self.kind.nodes_in, "node", "server", "peer") if values.get(key)), []
+        )
+        services = [self.service] if self.service else values.get("groups", [])
+        resource = " ".join(str(values[key]) for key in _RESOURCE_KEYS if key in values)
+        return Subject(tuple(nodes) if isinstance(nodes, list) else (str(nodes),), tuple(services), resource)
+
     def variant(self, **changes: Any) -> Finding:
         """The same finding, as a variant of its kind."""
         return Finding(self.kind.variant(**changes), self.values)
@@ -157,6 +185,7 @@ class Finding:
             "next_step": self.remedy,
             "code": kind.code,
             "values": dict(self.values),
+            "subject": self.subject.as_data(),
             "order": kind.action,
         }
         if self.service:
@@ -181,22 +210,6 @@ class Finding:
     def as_event(self) -> dict[str, Any]:
         """The `data` of an event that tells of it."""
         return {"code": self.kind.code, "values": dict(self.values)}
-
-    def follows_from(self, cause: Finding) -> bool:
-        """Whether `cause` explains this finding. A warning explains no error: that would look healthy."""
-        is_graver = self.kind.severity is Severity.ERROR and cause.kind.severity is Severity.WARNING
-        servers = (self.node or self.values.get("peer"), cause.node or cause.values.get("peer"))
-        subjects = (servers, (self.service, cause.service))
-        is_same_subject = all(own == other for own, other in subjects if own and other)
-        return not is_graver and is_same_subject and any(kind.matches(cause) for kind in self.kind.caused_by)
-
-
-def without_consequences(findings: Iterable[Finding]) -> list[Finding]:
-    """`findings` without those that another of them explains."""
-    found = list(findings)
-    if causes := [one for one in found if one.kind.explains_all]:
-        return causes
-    return [one for one in found if not (one.kind.caused_by and any(map(one.follows_from, found)))]
 
 
 def reworded(failure: FarmError, **parts: str) -> FarmError:

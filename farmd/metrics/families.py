@@ -20,8 +20,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from farmd import __version__
 from farmd.base.manual import manual, topics
 from farmd.base.phrases import some_of
-from farmd.findings.causes import Impact, RootCause, root_causes
-from farmd.findings.verdict import HealthVerdict, ServiceState, verdict
+from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceState, diagnose
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, MOVED_HERE, Durations, Totals
 from farmd.model.answers import Counters, FarmStatus, MemberData, ServiceTrafficData
@@ -115,7 +114,7 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
         yield "farm_collector_success", (reading.collector,), reading.success
         yield "farm_collector_duration_seconds", (reading.collector,), reading.seconds
     if status is not None:
-        yield from _verdict(verdict(status, snapshot.others))
+        yield from _verdict(diagnose(status, snapshot.others))
         yield from _node(status, facts.role)
         for member in status["members"]:
             yield from _member(member)
@@ -128,7 +127,7 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
         yield from _happened(Counter(snapshot.totals.counts))
 
 
-def _verdict(health: HealthVerdict) -> Samples:
+def _verdict(health: ClusterDiagnosis) -> Samples:
     yield "farm_healthy", (), health.is_healthy
     sources = sum(one["phase"] == "serving" for one in health.statuses.values())
     yield "farm_verdict_sources", (), sources if health.view["lease"]["valid"] else 0
@@ -137,16 +136,21 @@ def _verdict(health: HealthVerdict) -> Samples:
         if service.state is not ServiceState.STOPPED:
             survives = bool(service.nodes) and all(fate.goes_on for fate in service.if_fails.values())
             yield "farm_service_survives_failure", (service.name,), survives and not health.needed_voters
-    causes = {labels for cause in root_causes(health) for labels in _cause_labels(cause)}
-    yield from (("farm_cause", labels, 1) for labels in sorted(causes))
+    yield from (("farm_cause", labels, 1) for labels in sorted(set(_cause_labels(health.causes))))
 
 
-def _cause_labels(cause: RootCause) -> Iterator[tuple[str, ...]]:
-    """Yield the labels of a cause. Each service that is down has a series, so that no outage hides another."""
-    is_by_service = cause.impact is Impact.DOWN or len(cause.services) == 1
-    runbook = _pages().get(cause.problem.get("runbook", ""), "reference/findings")
-    for service in cause.services if is_by_service else ("",):
-        yield cause.impact, cause.code, some_of(cause.nodes), service, runbook
+def _cause_labels(causes: Sequence[ProblemCause]) -> Iterator[tuple[str, ...]]:
+    """Yield the labels of each cause. The same fault of some nodes in several services is one series, so one alert.
+
+    But each service that is down has its own, so that no outage hides another.
+    """
+    for cause in causes:
+        same = (cause.impact, cause.code, cause.nodes)
+        alike = [other for other in causes if (other.impact, other.code, other.nodes) == same]
+        is_by_service = len(cause.services) == 1 and all(other.services == cause.services for other in alike)
+        runbook = _pages().get(alike[0].problem.get("runbook", ""), "reference/findings")
+        for service in cause.services if is_by_service or cause.impact is Impact.DOWN else ("",):
+            yield cause.impact, cause.code, some_of(cause.nodes), service, runbook
 
 
 @cache

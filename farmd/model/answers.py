@@ -122,6 +122,14 @@ class RuleData(TypedDict):
     group: str
 
 
+class SubjectData(TypedDict):
+    """What a problem is about. With its code, this identifies the problem."""
+
+    nodes: list[str]  # Empty: the answering node.
+    services: list[str]  # Empty: all that those nodes do.
+    resource: str  # Such as a path, a port or an address.
+
+
 class ProblemData(TypedDict):
     """Something a person should look at. `severity` is warning or error."""
 
@@ -131,6 +139,7 @@ class ProblemData(TypedDict):
     code: NotRequired[str]
     """Stable, unlike the sentences: `farmctl help CODE` explains it. Nodes of release 80bd2e1d send none."""
     values: NotRequired[dict[str, Any]]  # What the sentences are made from.
+    subject: NotRequired[SubjectData]
     runbook: NotRequired[str]  # The page of the manual that helps.
     module: NotRequired[str]  # The module that the problem is about; without one, the mirror or the group of rules.
     is_departure: NotRequired[bool]  # A node waits to leave, as it does when it shuts down.

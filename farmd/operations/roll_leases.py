@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
-from farmd.findings.verdict import nodes_to_ask
 from farmd.model.nodes import MemberState, Role
 from farmd.model.rolling import ROLL_LEASE_S, RollData
 from farmd.operations.clients import Clients

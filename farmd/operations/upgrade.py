@@ -17,6 +17,7 @@ from farmd.base.errors import (
     reason,
 )
 from farmd.base.phrases import listed
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.operations import (
     NODE_UPGRADE_FAILED,
     NODE_WITHOUT_PACKAGE,
@@ -26,7 +27,6 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.findings.catalogue.usage import PACKAGE_UNREADABLE, SEVERAL_PACKAGES
-from farmd.findings.verdict import verdict
 from farmd.install import package
 from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
@@ -51,7 +51,7 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
     """Give each server that of the packages `files` which fits it, unless it has that version."""
     offered = _read(files)
     status = cluster.client().status().data
-    health = verdict(status, cluster.client().other_statuses(status))
+    health = diagnose(status, cluster.client().other_statuses(status))
     if not (health.is_healthy or force):
         raise UPGRADE_UNHEALTHY.error(cause=health.text)
     members = sorted(status["members"], key=lambda member: member["self"])  # This server is the last one.

@@ -12,6 +12,7 @@ from farmd.config.shared_paths import SYNC_PORT
 from farmd.findings.catalogue.sync import (
     SYNC_BEHIND,
     SYNC_LOCAL_CHANGE,
+    SYNC_LOCAL_DELETION,
     SYNC_NOT_RELOADED,
     SYNC_PATH_LOST,
     SYNC_PEER_BEHIND,
@@ -64,26 +65,33 @@ class SyncGate:
         return not self.is_closed and self.said is not None and self.said["sure_ns"] > 0
 
     def findings(self, me: str, *, has_lease: bool) -> Iterator[Finding]:
-        """What is wrong."""
+        """Yield what is wrong, first what closes the gate."""
         if (said := self.said) is None:
             return
-        for one in said["paths"]:
-            values = {"me": me, "path": one["path"], "cause": one["cause"]}
-            if one["state"] == "behind":
-                yield SYNC_BEHIND(newest=one["newest"], **values)
-            elif one["state"] == "not-reloaded":
-                yield SYNC_NOT_RELOADED(version=one["version"], **values)
-            elif one["state"] not in FIT_STATES:
-                yield SYNC_PATH_LOST(state=one["state"], **values)
-            elif count := one["change_count"]:
-                names = [change["name"] or "." for change in one["changes"][:_NAMED]]
-                names += [f"{count - _NAMED:,} more"] if count > _NAMED else []
-                yield SYNC_LOCAL_CHANGE(names=names, **values)
-        if not has_lease:
-            return
-        yield from (SYNC_PEER_BEHIND(peer=peer) for peer in said["lagging"])
-        if self.away_ns and said["paths"]:
+        for path in said["paths"]:
+            values = {"me": me, "path": path["path"], "cause": path["cause"]}
+            if path["state"] == "behind":
+                yield SYNC_BEHIND(newest=path["newest"], **values)
+            elif path["state"] == "not-reloaded":
+                yield SYNC_NOT_RELOADED(version=path["version"], **values)
+            elif path["state"] not in FIT_STATES:
+                yield SYNC_PATH_LOST(state=path["state"], **values)
+        if has_lease:
+            yield from (SYNC_PEER_BEHIND(peer=peer) for peer in said["lagging"])
+        if has_lease and self.away_ns and said["paths"]:
             cause = f"{some_of(sorted(said['silent']))} did not answer" if said["silent"] else ""
             yield SYNC_UNCONFIRMED(me=me, cause=cause, port=SYNC_PORT)
-        else:
+        elif has_lease:
             yield from (SYNC_PEER_SILENT(me=me, peer=n, cause=why, port=SYNC_PORT) for n, why in said["silent"].items())
+        for path in said["paths"]:
+            if path["state"] in FIT_STATES and path["change_count"]:
+                yield _changed(me, path)
+
+
+def _changed(me: str, path: SharedPathData) -> Finding:
+    names = [change["name"] or "." for change in path["changes"][:_NAMED]]
+    names += [f"{path['change_count'] - _NAMED:,} more"] if path["change_count"] > _NAMED else []
+    # The agent of release 8c51dd8b does not count them, and `changes` has only the first names.
+    removed_count = path.get("removed_count", sum(change["kind"] == "removed" for change in path["changes"]))
+    kind = SYNC_LOCAL_DELETION if removed_count and path["state"] == "current" else SYNC_LOCAL_CHANGE
+    return kind(me=me, path=path["path"], cause=path["cause"], names=names)

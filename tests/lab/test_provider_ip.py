@@ -10,8 +10,8 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.config.farm.values import Delivery
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.member_commands import LAST_NODE
-from farmd.findings.verdict import verdict
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_ADDRESS, Routing
 from tests.lab.conftest import MakeFarm
@@ -59,7 +59,7 @@ class Cloud:
 
     def wait_healthy(self, *nodes: str) -> None:
         self.farm.wait(
-            "all is well", lambda: all(verdict(self.farm.status(one)).is_healthy for one in nodes), seconds=45
+            "all is well", lambda: all(diagnose(self.farm.status(one)).is_healthy for one in nodes), seconds=45
         )
 
     def runs(self) -> dict[str, int]:
@@ -154,7 +154,7 @@ def test_an_api_that_refuses_moves_nothing_and_a_standby_with_a_bad_token_is_pas
         cloud.give(second, READ_ONLY)
         cloud.wait_finding(second, "ocf-standby-unfit")
         farm.wait("the owner knows", lambda: cloud.passed_over(first) == {second})
-        assert not verdict(farm.status(first)).is_healthy
+        assert not diagnose(farm.status(first)).is_healthy
         farm.lab.link_down(first)
         farm.wait(f"a client reaches {third}", lambda: cloud.answers() == third, seconds=45)
 

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 
-from farmd.findings.causes import STANDBY_BEHIND
+from farmd.diagnosis.links import STANDBY_BEHIND
 from farmd.metrics.families import families
 from tests.metrics.running import FILES, promtool
 from tests.servers.documents import recipe
@@ -66,6 +66,7 @@ ALONE = [series("farm_exclusive", "0x9", node) for node in ("node1", "node2")]
 CASES = [  # The only alert that fires, after how many seconds, and on what.
     ("FarmAbsent", 300, []),
     ("FarmServiceDown", 30, [*ONE, cause("down", "no-listener", "1 stale"), cause("down", "module-failed", "_ 1x9")]),
+    ("FarmServiceDown", 30, [*ONE, cause("down", "module-failed"), cause("at-risk", "no-listener", member="node1")]),
     ("FarmNoMemberServing", 30, [*scraped(sources=0), cause("down", "no-lease")]),
     ("FarmNoMemberServing", 90, [*lost("node1"), *lost("node2")]),
     ("FarmMemberDown", 30, [*ONE, *lost("node2"), cause("at-risk", "node-failed")]),
@@ -78,7 +79,7 @@ CASES = [  # The only alert that fires, after how many seconds, and on what.
     ("FarmVipConflict", 15, [*ONE, cause("at-risk", "vip-claimed")]),
     ("FarmApplicationGone", 60, [*ONE, cause("at-risk", "no-listener")]),
     ("FarmModuleSick", 60, [*ONE, cause("at-risk", "module-waits")]),
-    *(("FarmMirrorNotInSync", 60, [*ONE, cause("at-risk", code)]) for code in STANDBY_BEHIND),
+    *(("FarmMirrorNotInSync", 60, [*ONE, cause("at-risk", code)]) for code in sorted(STANDBY_BEHIND)),
     ("FarmMirrorNotInSync", 660, [*ONE, cause("planned", "not-in-sync")]),
     ("FarmStandbyBroken", 60, [*ONE, cause("at-risk", "standby-test-failed")]),
     ("FarmServiceAtRisk", 60, [*ONE, cause("at-risk", "of-a-later-release"), cause("warning", "no-tiebreaker")]),
@@ -92,6 +93,7 @@ CASES = [  # The only alert that fires, after how many seconds, and on what.
     ("FarmDatagramsRejected", 300, [*ONE, cause("warning", "heartbeat-flood")]),
     ("FarmHeartbeatLoss", 300, [*ONE, cause("warning", "node-unheard")]),
     ("FarmNeedsAttention", 300, [*ONE, cause("warning", "authority-expires")]),
+    ("FarmNeedsAttention", 300, [*ONE, cause("warning", "of-a-later-release"), cause("planned", "node-drained")]),
     ("FarmNodeNotServing", 900, [*ONE, *lost("node2"), cause("planned", "node-left")]),
     ("FarmExporterDown", 180, [*ONE, *lost("node2")]),
     ("FarmCollectorFailing", 300, [*ONE, series("farm_collector_success", "0x20", collector="events")]),

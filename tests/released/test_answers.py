@@ -10,7 +10,7 @@ import pytest
 
 from farmd.cli.main import run
 from farmd.client import Client
-from farmd.findings.verdict import verdict
+from farmd.diagnosis import diagnose
 from tests.lab.conftest import make_farm  # noqa: F401 - a fixture
 from tests.released import recordings
 from tests.unit import fake_farmd
@@ -70,7 +70,7 @@ def test_the_verdict_undoes_no_upgrade_while_a_node_is_down():
     status = fake_farmd.farm_status()
     status["members"][1]["state"] = "failed"
 
-    added = verdict(status).as_data()
+    added = diagnose(status).as_data()
 
     assert [one["code"] for one in added["unhealthy_because"]] == ["node-not-up"]
     assert UNDOES_AN_UPGRADE.search(json.dumps(added)) is None

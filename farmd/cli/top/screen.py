@@ -14,9 +14,7 @@ from farmd.base.terminal import printable
 from farmd.cli.output import local_clock
 from farmd.cli.top.polling import TopReading
 from farmd.cli.top.table import BARS, TopTable
-from farmd.findings.causes import Impact, RootCause
-from farmd.findings.service_table import NodeRow, ServiceRow
-from farmd.findings.verdict import ServiceState
+from farmd.diagnosis import Impact, NodeRow, ProblemCause, ServiceRow, ServiceState
 from farmd.traffic.rates import count_text
 
 _MARKS = {
@@ -144,7 +142,7 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
     return lines + others
 
 
-def _cause(cause: RootCause, width: int, most: int | None = None) -> list[Text]:
+def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
     mark, style = _MARKS[cause.impact]
     title = " on ".join(filter(None, (cause.code, some_of(cause.nodes, 3))))
     lines = _wrapped(f"{title}: {cause.problem['text']}", mark, style, width, most)
@@ -152,7 +150,7 @@ def _cause(cause: RootCause, width: int, most: int | None = None) -> list[Text]:
     return lines
 
 
-def _remedy(cause: RootCause, width: int, most: int | None = None) -> list[Text]:
+def _remedy(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
     return [Text(line.plain, "dim") for line in _wrapped(cause.problem["next_step"], " →", "", width, most)]
 
 

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from farmd.base.phrases import counted
 from farmd.cli.top.polling import GRAPH_POINTS
-from farmd.findings.service_table import NodeRow, NodeStanding, ServiceRow
+from farmd.diagnosis import NodeRow, NodeStanding, ServiceRow
 from farmd.traffic.history import STEPS_S, ClusterHistory, TrafficPoint, TrafficSeries, sum_of_series
 from farmd.traffic.rates import TrafficRates, count_text, percent_text, time_text
 

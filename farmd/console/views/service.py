@@ -15,7 +15,7 @@ from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vot
 from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
 from farmd.console.views.shared_paths import files_statement
 from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
-from farmd.findings.serving import is_about_rule
+from farmd.diagnosis.serving import is_about_rule
 from farmd.findings.trials import drill_summary, failure_of
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole

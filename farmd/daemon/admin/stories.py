@@ -26,6 +26,7 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
+from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,
@@ -33,7 +34,6 @@ from farmd.findings.catalogue.admin import (
     NOTIFY_NOT_CONFIGURED,
 )
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
-from farmd.findings.verdict import HealthVerdict, ServiceState, nodes_to_ask, verdict
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
 from farmd.model.events import EventType, MirrorEventType, ModuleEventType
@@ -193,12 +193,12 @@ class Stories(Controller):
         moments.sort(key=lambda one: one.at_ms)
         return moments, {me, *answers}
 
-    async def _verdict(self, *, ask: bool = True) -> HealthVerdict | None:
+    async def _verdict(self, *, ask: bool = True) -> ClusterDiagnosis | None:
         """Return the cluster's verdict; None if this node has no status. Without `ask` no other node is asked."""
         if isinstance(own := await self._status_of(self._config.me.name), str):
             return None
         nodes = nodes_to_ask(own) if ask else []
-        return verdict(own, dict(zip(nodes, await asyncio.gather(*map(self._status_of, nodes)), strict=True)))
+        return diagnose(own, dict(zip(nodes, await asyncio.gather(*map(self._status_of, nodes)), strict=True)))
 
     async def _status_of(self, node: str) -> FarmStatus | str:
         try:

@@ -10,9 +10,9 @@ from typing import cast
 from farmd.base.errors import FarmError
 from farmd.daemon.runtime.context import DaemonLifetime
 from farmd.daemon.runtime.controller import ControllerStatus
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
-from farmd.findings.verdict import verdict
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import MemberChange
@@ -138,4 +138,4 @@ def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) 
     """`status` with the data of each controller, under its name, and the verdict on the whole."""
     more = {name: list(controller.data) for name, controller in shown.items()}
     whole = cast(FarmStatus, {**status, **more})
-    return cast(FarmStatus, {**whole, **verdict(whole).as_data()})
+    return cast(FarmStatus, {**whole, **diagnose(whole).as_data()})

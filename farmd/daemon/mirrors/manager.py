@@ -49,7 +49,6 @@ from farmd.daemon.runtime.process import MISSED, KeptProcess, ProcessEvent
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.findings.catalogue.agent import PEER_LOST
-from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.catalogue.module_commands import (
     MIRROR_HAS_MODULE,
     MIRROR_NOT_READY,
@@ -566,7 +565,7 @@ class Mirrors(Controller):
             is_ours = has_own_failure(status, self._named(name, str(peer.get("trouble", ""))))
         if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
             return found
-        return found.kind.variant(caused_by=(NODE_FAILED,))(**found.values, node=module.nodes[2 - status["node"]])
+        return found.kind(**found.values, node=module.nodes[2 - status["node"]])
 
     def _process(self, name: str) -> KeptProcess:
         if name not in self._processes:

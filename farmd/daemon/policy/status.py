@@ -13,6 +13,7 @@ from farmd.daemon.policy.prediction import if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.traffic import traffic_findings
 from farmd.daemon.policy.voters import is_overdue, no_vote_to_spare, too_few_votes, voter_change, voter_set_in_force
+from farmd.diagnosis.causes import without_repetitions
 from farmd.findings.catalogue.configuration import (
     CONFIG_DIFFERS,
     CONFIG_DIFFERS_IN_PORT,
@@ -52,7 +53,7 @@ from farmd.findings.catalogue.traffic import (
     NO_SECOND_DATABASE,
     TWO_DATABASES,
 )
-from farmd.findings.finding import Finding, without_consequences
+from farmd.findings.finding import Finding
 from farmd.model.answers import (
     EngineData,
     FarmStatus,
@@ -133,7 +134,9 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             )
             for rule in config.rules
         ],
-        problems=[one.as_problem() for one in without_consequences(_without_second_database(findings))],
+        problems=[
+            one.as_problem() for one in without_repetitions(list(_without_second_database(findings)), config.me.name)
+        ],
         if_fails=if_each_fails(
             config,
             voter_set_in_force(config, report),

@@ -28,6 +28,5 @@ ACCESS_LOG_SILENT = warning(
     "If a site has a log of its own, run `farmctl module add nginx` or `apache` again, or correct `access_log` with "
     "`farmctl module edit {module}`. If the log is buffered, have it flushed every second",
     runbook="own-service",
-    caused_by=(ACCESS_LOG_UNREADABLE, ACCESS_LOG_NOT_UNDERSTOOD),
     after_s=10.0,
 )

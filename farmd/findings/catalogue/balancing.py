@@ -51,6 +51,7 @@ CLIENTS_GET_ERRORS = error(
     "{group} answers with server errors on {serving}: {failed} of the last {clients} clients there got a status of 5xx",
     "Read the application's error log. If several nodes fail, look at what they share: a database, or a new release",
     runbook="some-clients-fail",
+    nodes_in="serving",
 )
 MOST_REQUESTS_FAIL = CLIENTS_GET_ERRORS.variant(
     text="most requests of {group} fail on {server}, and other nodes do no better: {cause}",
@@ -65,5 +66,6 @@ FEW_ADDRESSES = warning(
     "{is_module:?, with `farmctl module edit {group}`}",
     runbook="some-clients-fail",
     varying=("clients", "busiest", "percent"),
+    nodes_in="busiest",
 )
 FEW_CLIENTS_GET_ERRORS = CLIENTS_GET_ERRORS.variant(severity=Severity.WARNING)

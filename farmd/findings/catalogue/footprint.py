@@ -16,7 +16,6 @@ WRITES_NOT_MIRRORED = warning(
     runbook="switchover-refused",
     logged_as="module.unfit",
     varying=("files",),
-    caused_by=(DATA_NOT_MIRRORED,),
 )
 LINKED_WRITES_NOT_MIRRORED = WRITES_NOT_MIRRORED.variant(severity=Severity.ERROR)
 """The mirrored data lead to these files by a link, as to a tablespace. So they are no stray files."""
@@ -36,12 +35,14 @@ STANDBY_SETTINGS_DIFFER = error(
     "--add-directory PATH`. If they have to differ, add the file to `local` " + _LOCAL,
     runbook="switchover-refused",
     logged_as="module.unfit",
+    nodes_in="standby",
 )
 STANDBY_VERSION_DIFFERS = warning(
     "standby-version-differs",
     "module {module} has another version of {packages} on {standby}",
     "Install the update on both servers",
     runbook="update-application",
+    nodes_in="standby",
 )
 LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, FOREIGN_LISTENER)
 """With one of these errors, a module that moves leaves data behind."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The short reasons of `farmd.findings.verdict`, whose details are in the status; and farmctl's errors with exit 3."""
+"""The short reasons of `farmd.diagnosis`, whose details are in the status; and farmctl's errors with exit 3."""
 
 from farmd.base.errors import FarmError
 from farmd.findings.finding import error, refusal, warning

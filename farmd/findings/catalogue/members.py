@@ -22,7 +22,6 @@ NO_LEASE = error(
     "{me} serves nobody, as it has no lease: {filters:?its filter accepts nothing}{balanced:?its health URLs say 503}",
     _MAJORITY,
     runbook="no-quorum",
-    caused_by=(FARM_NOT_STARTED,),
     events=("lease.lost",),
 )
 NO_LEASE_VOTERS_AWAY = NO_LEASE.variant(
@@ -141,6 +140,7 @@ VOTERS_CHANGING = error(
     _NOT_IN_FORCE,
     "If this lasts, see `farmctl status` on each server. Switch no server off until it has ended",
     runbook="config-stuck",
+    nodes_in="away",
 )
 VOTERS_CHANGING_UNWRITTEN = VOTERS_CHANGING.variant(
     text=_NOT_IN_FORCE + ", because the new list has not been written on {late}",
@@ -154,6 +154,7 @@ NO_SPARE_VOTE = warning(
     "Start the missing servers, or run `farmctl undrain NODE` for one that has left. "
     "`farmctl remove NODE` takes out a member that does not exist",
     runbook="node-lost",
+    nodes_in="away",
 )
 NO_SPARE_VOTE_FOR_MIRROR = NO_SPARE_VOTE.variant(severity=Severity.ERROR)
 

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about mirrors, as farmd sees them, and about the voters' registers."""
 
-from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.finding import Severity, error, warning
 
 _LOOK = "See `farmctl mirror status {mirror}`"
@@ -118,7 +117,6 @@ VOTER_UNREACHABLE = error(
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
     runbook="tiebreaker-down",
-    caused_by=(NODE_FAILED,),
 )
 VOTER_UNUSABLE = error(
     "voter-unusable",

@@ -2,7 +2,7 @@
 """Findings about modules: applications that do not serve, and what would prevent a failover."""
 
 from farmd.findings.catalogue.members import ONE_VOTER
-from farmd.findings.catalogue.traffic import FARMD_STOPPED, NETWORK_CUT_OFF
+from farmd.findings.catalogue.traffic import FARMD_STOPPED
 from farmd.findings.finding import Severity, error, warning
 
 _SHOW = "See `farmctl module show {module}`"
@@ -120,7 +120,6 @@ PEER_STOPPED = STANDBY_STOPPED.variant(
     remedy=_START_THERE + ". If failures have stopped it, {peer} tries it again only if the primary is lost. "
     "If its package is being updated there, wait",
     action="",
-    caused_by=(NETWORK_CUT_OFF,),
 )
 PEER_STOPPED_FOR_RESTORE = PEER_STOPPED.variant(
     remedy="If you restore its files, leave it so until you have run `farmctl module resume`. Then: " + _START_THERE

@@ -33,6 +33,7 @@ AGENT_UNFIT = error(
     runbook="provider-ip",
     logged_as="module.agent_unfit",
     after_s=5.0,
+    nodes_in="standby",
 )
 PEER_AGENT_UNFIT = AGENT_UNFIT.variant(logged_as="", after_s=0.0)
 ROUTE_UNTRIED = warning(

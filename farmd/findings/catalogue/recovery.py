@@ -8,7 +8,7 @@ from farmd.findings.finding import error, refusal
 _RECOVER = "`farmctl recover`: it says what would be lost, and asks before it acts"
 _START_OR_RECOVER = "Start {absent}, which loses nothing. If you cannot, run " + _RECOVER
 
-# ---- outages. Each stands for the problems that follow from it: see `farmd.findings.outages` ----
+# ---- outages. Each stands for the problems that follow from it: see `farmd.diagnosis.outages` ----
 
 NO_QUORUM = NO_LEASE.variant(
     text="no quorum: {left} cannot serve without {away}",

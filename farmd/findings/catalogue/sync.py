@@ -2,7 +2,7 @@
 """Findings about shared paths and `farmctl sync`."""
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
-from farmd.findings.finding import error, refusal, warning
+from farmd.findings.finding import Severity, error, refusal, warning
 
 _PAGE = "files-differ"
 _NO_CLIENTS = "so it gets no clients that another node can serve"
@@ -49,6 +49,8 @@ SYNC_LOCAL_CHANGE = warning(
     "On {me}, `farmctl sync` publishes that, and `farmctl sync discard` undoes it",
     runbook=_PAGE,
 )
+SYNC_LOCAL_DELETION = SYNC_LOCAL_CHANGE.variant(severity=Severity.ERROR)
+"""That node's clients miss the files."""
 SYNC_PATH_LOST = error(
     "sync-path-lost",
     "{path} is {state} on {me}, " + _NO_CLIENTS,

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Findings about clients: groups that nobody serves, and services that are gone while their nodes are fine."""
 
-from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.finding import error, refusal, warning
 
 _START = (
@@ -45,7 +44,6 @@ PEER_CANNOT_SERVE = error(
     "See `farmctl status` on {peer}"
     "{is_unwell:?. If it is stopped there, run `farmctl --node {peer} module start {group}`}" + _OWN_GROUPS,
     runbook="module-restarts",
-    caused_by=(NODE_FAILED, NETWORK_CUT_OFF),
 )
 PEER_SERVES_UNWELL = PEER_CANNOT_SERVE.variant(
     text="a check of module {group} fails on {peer}, too", remedy="See `farmctl status` on {peer}"
@@ -57,7 +55,6 @@ FARMD_STOPPED = error(
     "farmd does not run on {peer}, or hangs: nobody starts or watches modules there",
     "Run `systemctl start farmd` on {peer}",
     runbook="node-unhealthy",
-    caused_by=(NODE_FAILED,),
 )
 FARMD_STOPPED_IN_GROUP = FARMD_STOPPED.variant(text=PEER_CANNOT_SERVE.text, remedy=FARMD_STOPPED.remedy + _OWN_GROUPS)
 

@@ -2,14 +2,13 @@
 """Findings about standby drills: a standby that has failed one, and why there can be none."""
 
 from farmd.base.errors import NotFound
-from farmd.findings.catalogue.modules import STANDBY_LACKS_SERVICE, STANDBY_TEST_FAILED
+from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.finding import Severity, refusal, warning
 
 STANDBY_WOULD_NOT_SERVE = STANDBY_TEST_FAILED.variant(
     severity=Severity.ERROR,
     remedy="Fix that on the standby, or on the primary if the file is mirrored. farmd tries again by itself, and "
     "`farmctl drill {module} --standby` does so at once",
-    caused_by=(STANDBY_LACKS_SERVICE,),
 )
 STANDBY_NOT_TRIED = warning(
     "standby-not-tried",

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Alerts follow farmd's verdict, with one alert for each cause: see `farmctl help monitoring`.
 # severity: critical = clients suffer, or two hosts answer them; warning = look today; info = good to know.
+# `packaging/alerts.py` writes the lists of codes.
 # A label that is set to "" is dropped. It may change while a fault lasts, and that must not begin a new alert.
 groups:
   - name: farm.alerts
@@ -13,6 +14,9 @@ groups:
             farm_cause and on (job, instance)
             (farm_verdict_sources == on (farm) group_left () max by (farm) (farm_verdict_sources > 0))
           )
+      # While a service is down, its other faults add no alert.
+      - record: farm:risk
+        expr: farm:cause{impact="at-risk"} unless on (farm, service) farm:cause{impact="down"}
       # `up` of each target, with the farm and node that it last reported. It remembers them for as long as it is a target.
       - record: farm_node:up
         expr: |
@@ -58,7 +62,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
       - alert: FarmVipConflict
-        expr: topk by (farm) (1, farm:cause{impact="at-risk", code="vip-claimed"})
+        expr: topk by (farm) (1, farm:risk{code=~"vip-claimed"})
         for: 15s
         labels: {severity: critical, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
@@ -79,7 +83,7 @@ groups:
 
       - alert: FarmMemberDown
         expr: |
-          topk by (farm, member, service) (1, farm:cause{impact="at-risk", code=~"node-failed|node-unseen"})
+          topk by (farm, member, service) (1, farm:risk{code=~"node-failed|node-unseen"})
           unless on (farm) count by (farm) (farm_exclusive == 0) > 1
         for: 30s
         labels: {severity: warning, code: "", impact: "", runbook: ""}
@@ -90,7 +94,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-lost.html'
 
       - alert: FarmApplicationGone
-        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code="no-listener"})
+        expr: topk by (farm, member, service) (1, farm:risk{code=~"no-listener"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -100,7 +104,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
       - alert: FarmModuleSick
-        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code=~"module-failed|module-waits|module-not-serving"})
+        expr: topk by (farm, member, service) (1, farm:risk{code=~"module-failed|module-not-serving|module-waits"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -112,7 +116,7 @@ groups:
       - alert: FarmMirrorNotInSync
         expr: |
           topk by (farm, member, service) (1,
-            farm:cause{impact="at-risk", code=~"not-in-sync|mirror-one-copy|mirror-peer-lost|mirror-port-blocked|resync-failed"}
+            farm:risk{code=~"mirror-peer-lost|mirror-port-blocked|not-in-sync|resync-failed"}
             or (farm:cause{impact="planned", code="not-in-sync"} and ignoring (impact) farm:cause offset 10m)
           )
         for: 1m
@@ -124,7 +128,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
       - alert: FarmStandbyBroken
-        expr: topk by (farm, member, service) (1, farm:cause{impact="at-risk", code="standby-test-failed"})
+        expr: topk by (farm, member, service) (1, farm:risk{code=~"standby-test-failed"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -135,13 +139,7 @@ groups:
 
       # Every fault that has no alert of its own above.
       - alert: FarmServiceAtRisk
-        expr: |
-          topk by (farm, member, service) (1, farm:cause{
-            impact="at-risk",
-            code!~"vip-claimed|node-failed|node-unseen|no-listener|standby-test-failed",
-            code!~"module-failed|module-waits|module-not-serving",
-            code!~"not-in-sync|mirror-one-copy|mirror-peer-lost|mirror-port-blocked|resync-failed"
-          })
+        expr: topk by (farm, member, service) (1, farm:risk{code!~"mirror-peer-lost|mirror-port-blocked|module-failed|module-not-serving|module-waits|no-listener|node-failed|node-unseen|not-in-sync|resync-failed|standby-test-failed|vip-claimed"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -167,7 +165,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
 
       - alert: FarmCheckFails
-        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"check-fails|check-not-run"})
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"check-fails|check-not-run|condition-unknown"})
         for: 10m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -177,7 +175,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
       - alert: FarmConfigDrift
-        expr: topk by (farm) (1, farm:cause{impact="warning", code=~"config-differs|config-pending|module-not-in-force|revision-not-taken"})
+        expr: topk by (farm) (1, farm:cause{impact="warning", code=~"config-differs|config-pending|module-not-in-force|new-port-in-use|new-port-silent|revision-not-taken"})
         for: 10m
         labels: {severity: warning, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
@@ -188,7 +186,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html'
 
       - alert: FarmDatagramsRejected
-        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"heartbeat-flood|peer-has-other-key|peer-misnumbered|node-cloned"})
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"heartbeat-flood|node-cloned|peer-has-other-key|peer-misnumbered"})
         for: 5m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -198,7 +196,7 @@ groups:
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
       - alert: FarmHeartbeatLoss
-        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"packets-lost|node-unheard|heartbeat-port-closed"})
+        expr: topk by (farm, member, service) (1, farm:cause{impact="warning", code=~"frames-diverted|heartbeat-port-closed|node-unheard|packets-lost"})
         for: 5m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
@@ -207,12 +205,9 @@ groups:
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
-      # Warnings about something that is broken. Those about a setting that people have chosen alert nobody.
+      # Every warning that has no alert of its own, but for those about a setting that people have chosen.
       - alert: FarmNeedsAttention
-        expr: |
-          farm:cause{impact="warning", code=~"state-disk-.+|disk-failed|disk-hangs|replica-.+|replicas-differ|mirror-trouble"}
-          or farm:cause{impact="warning", code=~"arbiter-failed|failover-not-ready|registers-.+|gateway-unreachable|bgp-session-down"}
-          or farm:cause{impact="warning", code=~".+-expires|notification-failed|engine-overloaded|sync-peer-silent|clients-get-errors"}
+        expr: farm:cause{impact="warning", code!~"access-log-not-understood|access-log-silent|change-unconfirmed|check-fails|check-not-run|checks-paused|condition-unknown|config-differs|config-pending|data-not-mirrored|drained-node-serves|edit-put-aside|engine-warning|few-addresses|frames-diverted|heartbeat-flood|heartbeat-port-closed|keys-exposed|layout-not-in-force|link-leaves-mirror|memory-not-locked|mirror-outdated|module-not-in-force|nat-port-untested|native-mode-unfit|new-port-in-use|new-port-silent|no-automatic-failover|no-kernel-fence|no-priority|no-tiebreaker|node-cloned|node-fails-clients|node-slow|node-table-edited|node-unheard|packets-lost|pause-outlasts-timing|peer-has-other-key|peer-misnumbered|real-time-refused|restart-after-update|revision-not-taken|route-untried|serves-alone|share-returning|standby-not-tried|standby-version-differs|sync-local-change|tiebreaker-moving|too-few-voters|udp-not-probed|vip-network-split|voter-is-new|voters-changing|writes-not-mirrored", code!=""}
         for: 5m
         labels: {severity: warning, impact: "", runbook: ""}
         annotations:

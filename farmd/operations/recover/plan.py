@@ -11,12 +11,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from farmd.diagnosis import ClusterDiagnosis
+from farmd.diagnosis.outages import lacks_quorum, record_needs_all, silent_voters
+from farmd.diagnosis.replicas import PairLeft, ReplicaContent, ReplicaLeft, pairs_left
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.members import FARM_NOT_STARTED
 from farmd.findings.finding import Finding
-from farmd.findings.outages import lacks_quorum, record_needs_all, silent_voters
-from farmd.findings.replicas import PairLeft, ReplicaContent, ReplicaLeft, pairs_left
-from farmd.findings.verdict import HealthVerdict
 from farmd.model.nodes import SILENT, Role
 
 
@@ -98,7 +98,7 @@ _LOSSES = {
 }
 
 
-def plan_recovery(health: HealthVerdict, choices: RecoveryChoices, answering: Collection[str] = ()) -> RecoveryPlan:
+def plan_recovery(health: ClusterDiagnosis, choices: RecoveryChoices, answering: Collection[str] = ()) -> RecoveryPlan:
     """Return what brings the services back. `answering` are the nodes without heartbeats whose farmd answers."""
     pairs = list(pairs_left(health.view, health.statuses))
     goes_alone = _needs_new_quorum(health)
@@ -129,12 +129,12 @@ def plan_recovery(health: HealthVerdict, choices: RecoveryChoices, answering: Co
     )
 
 
-def missing_nodes(health: HealthVerdict) -> list[str]:
+def missing_nodes(health: ClusterDiagnosis) -> list[str]:
     """Return the members that send no heartbeats."""
     return [one["name"] for one in health.view["members"] if one["state"] in SILENT]
 
 
-def _needs_new_quorum(health: HealthVerdict) -> bool:
+def _needs_new_quorum(health: ClusterDiagnosis) -> bool:
     """Return whether no node gets a lease without a person. Voters that are heard may be too new to vote."""
     problems = (one for status in health.statuses.values() for one in status["problems"])
     has_tiebreaker = any(vote["answers"] for vote in health.view.get("third_vote", ()))
@@ -146,7 +146,7 @@ def _needs_new_quorum(health: HealthVerdict) -> bool:
     return lacks_quorum(health.view, health.statuses) or (is_stuck and not health.view["lease"]["valid"])
 
 
-def _go_alone(health: HealthVerdict, pairs: list[PairLeft]) -> RecoveryAction | Finding:
+def _go_alone(health: ClusterDiagnosis, pairs: list[PairLeft]) -> RecoveryAction | Finding:
     """Choose the node whose vote decides from now on. Its registers win, so it should have the newest replicas."""
     heard = [one["name"] for one in health.view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
     if unasked := [node for node in heard if node not in health.statuses] + [n for one in pairs for n in one.unasked]:
@@ -167,7 +167,7 @@ def _loss_by_new_quorum(pair: PairLeft) -> Iterator[DataLoss]:
 
 
 def _for_module(
-    health: HealthVerdict, pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool
+    health: ClusterDiagnosis, pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool
 ) -> Iterator[_Part]:
     name = pair.name
     restores = name in choices.restore
@@ -193,7 +193,7 @@ def _for_module(
         yield RecoveryAction(RecoveryVerb.START, pair.replicas[0].node, name)
 
 
-def _obstacle(health: HealthVerdict, pair: PairLeft, *, goes_alone: bool) -> Finding | None:
+def _obstacle(health: ClusterDiagnosis, pair: PairLeft, *, goes_alone: bool) -> Finding | None:
     """Return why no promotion of a module without a primary could succeed, or be judged."""
     if pair.unasked:
         return recovery.NODE_NOT_ASKED(node=pair.unasked[0])

@@ -10,9 +10,9 @@ from typing import Any
 
 from farmd.base.phrases import duration, listed
 from farmd.base.terminal import printable
+from farmd.diagnosis import ClusterDiagnosis
+from farmd.diagnosis.replicas import ReplicaContent, ReplicaLeft, pairs_left
 from farmd.findings.catalogue.recovery import RESTORE_UNFINISHED
-from farmd.findings.replicas import ReplicaContent, ReplicaLeft, pairs_left
-from farmd.findings.verdict import HealthVerdict
 from farmd.operations.recover.plan import LossKind, RecoveryAction, RecoveryPlan, RecoveryVerb, missing_nodes
 
 LastWrites = Mapping[tuple[str, str], str | None]
@@ -55,7 +55,7 @@ def action_text(action: RecoveryAction) -> str:
     return _ACTIONS[action.verb].format(**asdict(action))
 
 
-def plan_data(health: HealthVerdict, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
+def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
     """Return the plan, and the facts that it rests on."""
     missing = missing_nodes(health)
     return {
@@ -127,7 +127,7 @@ def section(title: str, lines: list[str]) -> str:
     return "\n  ".join([f"{title}:", *map(printable, lines)])
 
 
-def remaining_steps(health: HealthVerdict) -> Iterator[str]:
+def remaining_steps(health: ClusterDiagnosis) -> Iterator[str]:
     """Yield what people must still do until the next failure would be survived."""
     missing = missing_nodes(health)
     pairs = list(pairs_left(health.view, health.statuses))

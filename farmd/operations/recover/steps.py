@@ -18,9 +18,10 @@ from typing import Any
 from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError, Refused, TimedOut
 from farmd.base.phrases import listed
+from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose
+from farmd.diagnosis.cluster import is_explained
+from farmd.diagnosis.replicas import PairLeft, ReplicaContent, pairs_left
 from farmd.findings.catalogue import recovery
-from farmd.findings.replicas import PairLeft, ReplicaContent, pairs_left
-from farmd.findings.verdict import HealthVerdict, ServiceState, is_explained, verdict
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import start_failure
 from farmd.operations.progress import Progress, Steps, in_thread, is_restarting, retry, slow_call, wait
@@ -100,14 +101,14 @@ class Recovery:
     def _on(self, node: str) -> Clients:
         return self._cluster.on(None if node == self._me else node)
 
-    def _ask_nodes(self) -> HealthVerdict:
+    def _ask_nodes(self) -> ClusterDiagnosis:
         client = self._cluster.client()
         is_started = self._me or os.path.exists(self._cluster.socket)  # After a boot, its engine follows in seconds.
         answer = retry(client.status, _RESTART_S if is_started else 0, is_restarting, _POLL_S)
         if not answer.data["farm"] or is_explained(answer.data):
             raise recovery.NOTHING_TO_RECOVER.error()
         self._me = answer.node
-        return verdict(answer.data, client.other_statuses(answer.data, self._cluster.timeout_s))
+        return diagnose(answer.data, client.other_statuses(answer.data, self._cluster.timeout_s))
 
     def _pairs(self) -> list[PairLeft]:
         return list(pairs_left(self._health.view, self._health.statuses))

@@ -15,11 +15,9 @@ from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError, NotFound, error_from, writing
 from farmd.base.net.rpc_format import answer_line, opened
 from farmd.findings.catalogue import codes_by_event, kinds_by_code
-from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.findings.catalogue.system import FILE_UNWRITABLE
-from farmd.findings.finding import FindingKind, error, refusal, warning, without_consequences
+from farmd.findings.finding import FindingKind, refusal
 from farmd.findings.template import fill, outline
-from farmd.findings.verdict import SUMMARY_CHARACTERS, HealthVerdict
 from tests.unit.sources import NODES, ROOT, dotted_name
 
 NODES_BY_FILE = {str(path.relative_to(ROOT)): nodes for path, nodes in NODES.items()}
@@ -132,24 +130,6 @@ def test_an_error_keeps_its_finding_between_processes() -> None:
         assert (type(arrived), str(arrived)) == (NotFound, "/srv: it is stale. Promote it: --accept stale")
         assert kind.matches(arrived)
         assert (arrived.values, arrived.accept) == ({"folder": "/srv", "accept": "stale"}, "stale")
-
-
-def test_a_cause_hides_what_follows_for_the_same_subject_but_a_warning_hides_no_error() -> None:
-    down, slow = error("down", "", ""), warning("slow", "", "")
-    silent = error("silent", "", "", caused_by=(down, slow))
-    found = [down(node="a"), slow(node="b"), silent(peer="a"), silent(peer="b"), silent(peer="c")]
-
-    assert without_consequences(found) == [*found[:2], *found[3:]]
-    assert without_consequences([*found, NODE_REMOVED()]) == [NODE_REMOVED()]
-
-
-@pytest.mark.parametrize(("count", "words"), [(1, 3), (1, 200), (3, 2), (60, 3), (60, 200)])
-def test_the_summary_is_short_however_much_is_broken(count, words) -> None:
-    health = HealthVerdict([{"text": " ".join([f"node{number}"] * words)} for number in range(count)])
-
-    assert health.summary.startswith("node0")
-    assert len(health.summary) <= SUMMARY_CHARACTERS
-    assert (health.summary == health.text) is (len(health.text) <= SUMMARY_CHARACTERS)
 
 
 def test_a_failed_write_has_the_code_and_the_values_of_the_catalogue(tmp_path) -> None:

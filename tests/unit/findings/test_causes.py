@@ -3,19 +3,10 @@
 
 import pytest
 
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue import members, mirrors, modules, traffic
-from farmd.findings.causes import root_causes
-from farmd.findings.verdict import verdict
+from tests.support.diagnosing import causes, judge, report
 from tests.unit.console.stage import NODES, Cluster, close_website, dead, visit_website
-from tests.unit.findings.test_verdict import judge
-
-
-def causes(cluster):
-    return [(one.impact, one.code, *one.nodes) for one in root_causes(judge(cluster)[0])]
-
-
-def report(cluster, node, *findings):
-    cluster.said[node]["problems"] += [one.as_problem() for one in findings]
 
 
 @pytest.mark.parametrize(
@@ -76,7 +67,7 @@ def test_a_node_knows_by_itself_that_one_peer_may_have_its_turn(away, is_healthy
     for member in (one for one in status["members"] if one["name"] in away):
         member["groups"][0] |= {"hindrance": "not-well", "effective_weight": 0, "buckets": 0}
         status["problems"].append(traffic.PEER_CANNOT_SERVE(peer=member["name"], group="website").as_problem())
-    assert verdict(status).is_healthy is is_healthy
+    assert diagnose(status).is_healthy is is_healthy
 
 
 @pytest.mark.parametrize(("resync", "impact"), [(None, "at-risk"), ({"share": 0.5}, "planned")])

@@ -8,7 +8,6 @@ import subprocess
 
 import pytest
 
-from farmd.findings import causes
 from farmd.findings.catalogue import kinds_by_code
 from farmd.metrics.catalogue import CATALOGUE
 from farmd.model.nodes import MemberState
@@ -44,9 +43,12 @@ def test_only_metrics_that_exist_are_asked_for(name):
     assert set(named) - set(CATALOGUE) == set()
 
 
-def test_alerts_and_causes_name_only_codes_that_exist():
+def test_the_lists_of_codes_are_what_their_generator_writes():
+    assert runpy.run_path(ROOT / "packaging/alerts.py")["text"]() == ALERTS, "run `make docs`"
+
+
+def test_alerts_name_only_codes_that_exist():
     named = "|".join(re.findall(r'code[=!]~?"([^"]+)"', ALERTS)).split("|")
-    named += [code for value in vars(causes).values() if isinstance(value, tuple) for code in value]
     assert [one for one in named if not any(re.fullmatch(one, code) for code in kinds_by_code())] == []
 
 

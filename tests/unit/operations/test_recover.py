@@ -9,14 +9,13 @@ import pytest
 
 from farmd.cli.cluster.recover import recover
 from farmd.cli.session import Session
+from farmd.diagnosis import diagnose
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.agent import DISK_HANGS
 from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE_VOTERS_AWAY, NODE_FAILED
 from farmd.findings.catalogue.mirrors import NO_PRIMARY, VOTER_IS_NEW
 from farmd.findings.catalogue.modules import MODULE_WAITS
 from farmd.findings.catalogue.usage import CONSENT_NEEDED
-from farmd.findings.causes import root_causes
-from farmd.findings.verdict import verdict
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
 from farmd.operations.recover import steps
@@ -44,7 +43,7 @@ def cluster(node1, node2, *, witness=True, more=()):
     up = {node: replica for node, replica in given if replica is not None}
     first, *others = (status_of(node, up) for node in up)
     first["problems"] += [one.as_problem() for one in more]
-    return verdict(first, dict(zip(list(up)[1:], others, strict=True)))
+    return diagnose(first, dict(zip(list(up)[1:], others, strict=True)))
 
 
 def status_of(me, up):
@@ -215,7 +214,7 @@ def test_a_person_is_asked_again_when_the_loss_turns_out_to_be_another():
 def test_status_and_alerts_name_one_cause_which_leads_to_recover(node1, node2, options, code):
     health = cluster(node1, node2, **options)
     assert [one["code"] for one in health.problems] == [code]
-    assert [one.code for one in root_causes(health) if one.impact == "down"] == [code]
+    assert [one.code for one in health.causes if one.impact == "down"] == [code]
     assert "`farmctl recover`" in health.remedy
 
 
@@ -227,7 +226,7 @@ def test_voters_that_are_heard_but_take_the_cluster_for_new_are_no_quorum(node1,
     for node, status in statuses.items():
         status["lease"]["valid"] = False
         status["problems"] += [FARM_NOT_STARTED(me=node, unheard=[]).as_problem()] * (node != "node2")
-    health = verdict(statuses.pop("node2"), statuses)
+    health = diagnose(statuses.pop("node2"), statuses)
     assert [one["code"] for one in health.problems] == ["records-lost"]
     assert planned(health) == expected
 

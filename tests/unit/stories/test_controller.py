@@ -14,7 +14,7 @@ from farmd.base.errors import FarmError
 from farmd.client import Answer
 from farmd.config.farm.values import Notify
 from farmd.daemon.admin import stories
-from farmd.findings.verdict import HealthVerdict
+from farmd.diagnosis import ClusterDiagnosis
 from farmd.stories.moments import utc_ms
 from tests.unit import farms
 from tests.unit.console.stage import NODES, Cluster, close_website, unsafe
@@ -191,7 +191,7 @@ def test_a_stored_story_reads_the_same_until_a_power_cut_makes_it_past(node, end
     stored = node.store(text=f"{past} {end}", is_over=False, **keys)
 
     assert node.story("node1-7") == stored
-    assert HealthVerdict().updated(stored)["text"] == past
+    assert ClusterDiagnosis().updated(stored)["text"] == past
     node.booted_ms = ZERO_MS + 60_000
     story = node.story("node1-7")
     assert (story["text"], story["is_over"]) == (f"{past} That was before node1 last started.", True)

@@ -24,11 +24,11 @@ from farmd.daemon.mirrors import symlinks
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
 from farmd.daemon.mirrors.status import ServerNames, disk_advice
 from farmd.daemon.runtime.process import MISSED, ProcessEvent
+from farmd.diagnosis.causes import without_repetitions
 from farmd.findings.catalogue.agent import PEER_LOST, REPLICAS_DIFFER
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
-from farmd.findings.finding import without_consequences
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.mirror.protocol import refusals
@@ -347,5 +347,5 @@ def test_a_mirrors_finding_is_about_the_peer_only_if_nothing_else_is_wrong(
     (problem,) = shown.problems
     assert (problem["code"], problem.get("node")) == (PEER_LOST.code, node)
     for failed in ("node2", "node3"):
-        left = without_consequences([NODE_FAILED(node=failed), *shown.findings])
+        left = without_repetitions([NODE_FAILED(node=failed), *shown.findings], "me")
         assert any(map(PEER_LOST.matches, left)) is (failed != node)

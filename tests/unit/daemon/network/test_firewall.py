@@ -19,9 +19,9 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
 from farmd.daemon.network.firewall import FirewallMonitor, others_in_turn, served_ports
+from farmd.diagnosis import ClusterDiagnosis
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.finding import Diagnosis, Level
-from farmd.findings.verdict import HealthVerdict
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.waiting import in_background
@@ -107,7 +107,7 @@ def test_the_port_of_a_mirror_module_is_tried_on_its_standby_too() -> None:
 def test_the_doctor_repeats_what_status_says_about_a_firewall(monkeypatch: pytest.MonkeyPatch) -> None:
     problem = firewall._finding(firewall._closed_port("node2", 5432)).as_problem()
     store = {"severity": "error", "text": "full", "next_step": "Fix", "order": "third-vote"}
-    health = HealthVerdict(problems=[{"severity": "error", "text": "another one"}, problem, store])
+    health = ClusterDiagnosis(problems=[{"severity": "error", "text": "another one"}, problem, store])
     monkeypatch.setattr(ask_farm, "cluster_verdict", lambda _: health)
 
     assert list(examine.of_cluster(farms.config(), has_failed=True)) == [

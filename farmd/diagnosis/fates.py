@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from enum import StrEnum, auto
 from typing import TYPE_CHECKING
 
-from farmd.findings.serving import Serving
+from farmd.diagnosis.serving import Serving
 from farmd.findings.trials import failure_of
 from farmd.model.nodes import SILENT, MemberState, Quorum, Role
 

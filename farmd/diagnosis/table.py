@@ -3,20 +3,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from farmd.diagnosis.cluster import view_of
+from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
+from farmd.diagnosis.wording import ProblemCause
 from farmd.findings.catalogue.balancing import FEW_CLIENTS_GET_ERRORS, NODE_SLOW, SHARE_RETURNING
-from farmd.findings.causes import STANDBY_BEHIND, Impact, RootCause
-from farmd.findings.problems import has_turn
-from farmd.findings.verdict import HealthVerdict, ServiceState, ServiceVerdict
+from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
+from farmd.findings.finding import Impact
 from farmd.model.nodes import MemberState, Role
 from farmd.traffic.rates import TrafficRates, rates_of
 
 if TYPE_CHECKING:
-    from farmd.model.answers import MemberData, ServiceTrafficData
+    from farmd.model.answers import FarmStatus, MemberData, ServiceTrafficData
 
 
 class NodeStanding(StrEnum):
@@ -60,48 +62,52 @@ class ServiceRow:
     nodes: Sequence[NodeRow]
 
 
-def service_table(health: HealthVerdict, causes: Sequence[RootCause]) -> list[ServiceRow]:
-    """Return a row for each service of the verdict. `causes` are its `root_causes`."""
-    groups = {rule["group"] for rule in health.view["rules"]}
+def service_table(
+    statuses: Mapping[str, FarmStatus], services: Sequence[ServiceVerdict], causes: Sequence[ProblemCause]
+) -> list[ServiceRow]:
+    """Return a row for each service."""
+    groups = {rule["group"] for rule in view_of(statuses)["rules"]}
     rows = []
-    for service in health.services:
+    for service in services:
         measured = {
-            node: [one for one in status["traffic"] if one["service"] == service.name]
-            for node, status in health.statuses.items()
+            node: [traffic for traffic in status["traffic"] if traffic["service"] == service.name]
+            for node, status in statuses.items()
             if "traffic" in status and service.name in groups
         }
-        whole = rates_of([one for parts in measured.values() for one in parts]) if measured else None
-        own = [one for one in causes if service.name in one.services]
-        own += [one for one in causes if not one.services and one.impact is not Impact.WARNING]
-        faults = (one.code for one in own if one.impact in (Impact.DOWN, Impact.AT_RISK))
+        whole = rates_of([part for parts in measured.values() for part in parts]) if measured else None
+        own = [cause for cause in causes if service.name in cause.services]
+        own += [cause for cause in causes if not cause.services and cause.impact is not Impact.WARNING]
+        faults = (cause.code for cause in own if cause.impact in (Impact.DOWN, Impact.AT_RISK))
         code = "" if service.state is ServiceState.SERVED else next(faults, service.code)
-        nodes = list(_node_rows(health, service, own, measured, whole))
+        nodes = list(_node_rows(statuses, service, own, measured, whole))
         rows.append(ServiceRow(service.name, service.state, code, whole, nodes))
     return rows
 
 
 def _node_rows(
-    health: HealthVerdict,
+    statuses: Mapping[str, FarmStatus],
     service: ServiceVerdict,
-    causes: Sequence[RootCause],
+    causes: Sequence[ProblemCause],
     measured: dict[str, list[ServiceTrafficData]],
     whole: TrafficRates | None,
 ) -> Iterator[NodeRow]:
-    view = health.view
+    view = view_of(statuses)
     pair = view.get("pairs", {}).get(service.name) or [
-        node for node, own in health.statuses.items() for one in own.get("mirrors", ()) if one["name"] == service.name
+        node for node, own in statuses.items() for mirror in own.get("mirrors", ()) if mirror["name"] == service.name
     ]
-    members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
-    shares = {one["name"]: part["share"] for one in members for part in one["groups"] if part["group"] == service.name}
+    members = [each for each in view["members"] if each["role"] == Role.NODE and (not pair or each["name"] in pair)]
+    shares = {
+        each["name"]: part["share"] for each in members for part in each["groups"] if part["group"] == service.name
+    }
     is_whole = service.nodes and all(node in measured for node, share in shares.items() if share)
     for member in members:
         node = member["name"]
-        cause = next((one for one in causes if node in one.nodes), None)
+        own = [cause for cause in causes if node in cause.nodes]
         rates = rates_of(measured[node]) if node in measured else None
         yield NodeRow(
             node,
-            _standing(health, service, member, cause, is_pair=bool(pair)),
-            cause.code if cause else "",
+            _standing(statuses.get(node), service, member, own, is_pair=bool(pair)),
+            own[0].code if own else "",
             shares.get(node),
             rates.share_of(whole) if rates and whole and is_whole else None,
             rates,
@@ -109,28 +115,33 @@ def _node_rows(
 
 
 def _standing(
-    health: HealthVerdict, service: ServiceVerdict, member: MemberData, cause: RootCause | None, *, is_pair: bool
+    status: FarmStatus | None,
+    service: ServiceVerdict,
+    member: MemberData,
+    causes: Sequence[ProblemCause],
+    *,
+    is_pair: bool,
 ) -> NodeStanding | MemberState:
     node = member["name"]
     if member["state"] != MemberState.UP:
         return MemberState(member["state"])
-    if has_turn(node, service.name, health.problems):
+    if any(ROLL_UNDER_WAY.matches(cause.problem) for cause in causes):
         return NodeStanding.UPDATING
-    if cause is not None and (marked := _marked(cause, serves=node in service.nodes)):
+    if causes and (marked := _marked(causes[0], serves=node in service.nodes)):
         return marked
-    if node not in health.statuses:
+    if status is None:
         return NodeStanding.UNKNOWN
     if node in service.nodes:
         return NodeStanding.PRIMARY if is_pair else NodeStanding.SERVING
     if node in service.if_fails:
         return NodeStanding.STANDBY
-    is_stopped = any(
-        one["name"] == service.name and not one["wanted"] for one in health.statuses[node].get("modules", ())
-    )
+    is_stopped = any(module["name"] == service.name and not module["wanted"] for module in status.get("modules", ()))
     return NodeStanding.STOPPED if is_stopped or service.state is ServiceState.STOPPED else NodeStanding.IDLE
 
 
-def _marked(cause: RootCause, *, serves: bool) -> NodeStanding | None:
+def _marked(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:
+    from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
+
     if cause.code in STANDBY_BEHIND:
         return None if serves else NodeStanding.BEHIND
     if NODE_SLOW.matches(cause.problem):

@@ -11,8 +11,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from farmd.diagnosis.clients import ServiceClients
 from farmd.findings.catalogue.network import VIP_CLAIMED
-from farmd.findings.clients import ServiceClients
+from farmd.findings.finding import Finding
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.unavailability import Unavailability
 
@@ -37,7 +38,7 @@ class Serving:
     """By node, as `modules`."""
     dead_ports: Sequence[str] = ()
     """The ports at which no node answers, if others work."""
-    client_problems: Sequence[ProblemData] = ()
+    client_findings: Sequence[Finding] = ()
     """What only the traffic of several nodes shows."""
 
 
@@ -88,7 +89,7 @@ def _of_group(
         modules=modules,
         replicas=replicas,
         dead_ports=[] if dead == rules else list(dict.fromkeys(f"{one['ports']}/{one['protocol']}" for one in dead)),
-        client_problems=list(clients.problems()),
+        client_findings=list(clients.findings()),
     )
 
 

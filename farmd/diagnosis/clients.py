@@ -28,7 +28,7 @@ from farmd.model.traffic import WAITS_MS, WITH_SESSIONS
 from farmd.traffic.rates import rates_of, time_text
 
 if TYPE_CHECKING:
-    from farmd.model.answers import FarmStatus, ProblemData
+    from farmd.model.answers import FarmStatus
 
 _MOST = 0.5
 _NEARLY_ALL = 0.9
@@ -74,7 +74,7 @@ class ServiceClients:
         errors = self._errors(self._votes)
         return errors.bad >= PROOF.clients and errors.fraction >= _NEARLY_ALL
 
-    def problems(self) -> Iterator[ProblemData]:
+    def findings(self) -> Iterator[Finding]:
         """Yield what is wrong on the nodes that do not report it themselves."""
         nodes = [node for node in self._votes if self.all_fail or not self._tells_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
@@ -82,12 +82,12 @@ class ServiceClients:
         is_sure = errors.bad >= PROOF.clients
         if is_sure or sum(self._traffic[node]["errors"] for node in failing) >= _LEAST_ERRORS:
             kind = CLIENTS_GET_ERRORS if is_sure else FEW_CLIENTS_GET_ERRORS
-            yield _about(failing, kind(group=self._name, serving=failing, failed=errors.bad, clients=errors.total))
+            yield kind(group=self._name, serving=failing, failed=errors.bad, clients=errors.total)
         for node in nodes:
             if node not in failing and (found := self._slowness(node)):
-                yield _about([node], found)
+                yield found
         if found := self._imbalance():
-            yield _about([found.values["busiest"]], found)
+            yield found
 
     def _imbalance(self) -> Finding | None:
         """Say so if a few busy addresses keep the requests from following the nodes' shares."""
@@ -156,7 +156,3 @@ class ServiceClients:
 def _buckets(status: FarmStatus, group: str) -> int:
     shares = (share for member in status["members"] if member["self"] for share in member["groups"])
     return sum(share["buckets"] for share in shares if share["group"] == group) if status["lease"]["valid"] else 0
-
-
-def _about(nodes: list[str], finding: Finding) -> ProblemData:
-    return finding.as_problem() | {"reported_by": nodes, "about": nodes}

@@ -3,22 +3,17 @@
 
 import pytest
 
+from farmd.diagnosis import ClusterDiagnosis, diagnose
+from farmd.diagnosis.wording import SUMMARY_CHARACTERS
 from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER
 from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
-from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
-from farmd.findings.verdict import nodes_to_ask, verdict
+from farmd.findings.finding import Subject
 from farmd.model.nodes import Quorum
+from farmd.sync.gate import SyncGate
+from tests.support.diagnosing import judge, report
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website
-
-
-def judge(cluster):
-    """The verdict, and the states of the services that are not simply served."""
-    said = cluster.said
-    first, *others = (verdict(own, {node: said[node] for node in nodes_to_ask(own)}) for own in said.values())
-    assert all(one == first for one in others)
-    return first, {one.name: one.state for one in first.services if one.state != "served"}
 
 
 @pytest.mark.parametrize(
@@ -53,14 +48,17 @@ def test_a_node_without_clients_is_no_fault_during_its_own_turn(rolled, is_healt
     assert judge(cluster)[0].is_healthy is is_healthy
 
 
-@pytest.mark.parametrize(("kind", "state"), [("removed", "at-risk"), ("added", None)])
-def test_all_nodes_know_of_a_site_that_is_deleted_on_one(kind, state):
-    cluster = Cluster()
-    node2 = cluster.said["node2"]
-    node2["sync"] = [{"paths": [{"path": "/var/www", "state": "current", "changes": [{"name": "shop", "kind": kind}]}]}]
-    node2["problems"] = [SYNC_LOCAL_CHANGE(me="node2", path="/var/www", names=["shop"], cause="").as_problem()]
+@pytest.mark.parametrize(
+    ("first_change", "counted", "state"),
+    [("removed", {}, "at-risk"), ("added", {}, None), ("added", {"removed_count": 1}, "at-risk")],
+)
+def test_all_nodes_know_of_a_file_that_is_deleted_on_one_however_many_are_new(first_change, counted, state):
+    changes = [{"name": "cache", "kind": first_change}]
+    path = {"path": "/var/www", "state": "current", "cause": "", "change_count": 21, "changes": changes} | counted
+    gate = SyncGate(said={"paths": [path], "lagging": [], "silent": {}})
+    report(cluster := Cluster(), "node2", *gate.findings("node2", has_lease=True))
     health, states = judge(cluster)
-    assert [one["text"] for one in health.problems] == ["/var/www was changed on node2 only: shop"]
+    assert [cause.identity for cause in health.causes] == [("sync-local-change", Subject(("node2",), (), "/var/www"))]
     assert (health.is_healthy, states.get("website"), states.get("shopdb")) == (not state, state, None)
 
 
@@ -96,7 +94,7 @@ def test_a_problem_that_names_all_nodes_stands_once():
 
 def test_a_restart_of_farmd_is_no_outage():
     cluster = Cluster()
-    assert verdict(cluster.said["node1"], {"node2": "it restarts"}).is_healthy
+    assert diagnose(cluster.said["node1"], {"node2": "it restarts"}).is_healthy
     cluster.have("node2", "shopdb", "mirror", "PRIM", "Ready", serving=False)
     assert judge(cluster)[1] == {}
 
@@ -137,4 +135,21 @@ def test_drains_that_leave_one_node_are_a_risk_in_a_healthy_cluster():
 
 
 def test_a_standby_that_was_not_asked_is_no_risk():
-    assert verdict(Cluster().said["node2"]).of("shopdb").state == "served"
+    assert diagnose(Cluster().said["node2"]).of("shopdb").state == "served"
+
+
+@pytest.mark.parametrize(("count", "words"), [(1, 3), (1, 200), (3, 2), (60, 3), (60, 200)])
+def test_the_summary_is_short_however_much_is_broken(count, words):
+    health = ClusterDiagnosis([{"text": " ".join([f"node{number}"] * words)} for number in range(count)])
+
+    assert health.summary.startswith("node0")
+    assert len(health.summary) <= SUMMARY_CHARACTERS
+    assert (health.summary == health.text) is (len(health.text) <= SUMMARY_CHARACTERS)
+
+
+def test_what_people_have_written_reaches_no_terminal_as_a_command():
+    roll = ROLL_UNDER_WAY(server="node2", groups=["website"], what="deploy \x1b[2J\x07", by="ops", turn="1 of 4")
+    report(cluster := Cluster(), "node2", roll)
+    health, _ = judge(cluster)
+    assert [cause.text for cause in health.causes] == ["deploy \\x07 by ops, 1 of 4: node2"]
+    assert health.problems == [health.causes[0].problem]

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, cast
 
+from farmd.findings.catalogue.agent import ARBITER_FAILED
+from farmd.findings.catalogue.roles import ARBITER_IS_NEW, REPLICA_STALE
 from farmd.model.nodes import SILENT
 
 if TYPE_CHECKING:
@@ -57,23 +59,21 @@ class ReplicaLeft:
         """Whether the other replica answers it."""
         return bool(self.mirror.get("peer", {}).get("connected"))
 
-    # Codes and not kinds: `farmctl status` has no time to import their files of the catalogue.
-
     @property
     def is_stale(self) -> bool:
         """Whether the register names newer data."""
-        return self.mirror.get("promotion_refused") == "replica-stale"
+        return self.mirror.get("promotion_refused") == REPLICA_STALE.code
 
     @property
     def lacks_record(self) -> bool:
         """Whether the register is blank, or older than this replica."""
-        return self.mirror.get("promotion_refused") == "arbiter-disagrees"
+        return self.mirror.get("promotion_refused") == ARBITER_IS_NEW.code
 
     @property
     def lacks_arbiter(self) -> bool:
         """Whether its promotion waits for a register that does not answer."""
         codes = (one["code"] for one in self.mirror.get("findings", ()))
-        return self.mirror["role"] == "claiming" and "arbiter-failed" in codes
+        return self.mirror["role"] == "claiming" and ARBITER_FAILED.code in codes
 
 
 @dataclass(frozen=True, slots=True)

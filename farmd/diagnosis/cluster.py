@@ -1,0 +1,121 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads the statuses of the nodes into one cluster, and their problems into observations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+from farmd.compat.subjects import subject_of
+from farmd.diagnosis.serving import Serving, is_about_rule, serving
+from farmd.findings.finding import Finding, FindingKind, Severity, Subject
+from farmd.model.nodes import SILENT
+from farmd.model.unavailability import Unavailability
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus, ProblemData
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class ObservedFinding:
+    """A finding in the cluster. Only `wording` reads the sentences of its `problem`."""
+
+    problem: ProblemData
+    subject: Subject
+    reporter: str = ""
+    """The node whose status lists it; "" if a rule has found it."""
+    reach: Subject | None = None
+    """Only for an outage that waits for a person: the nodes and services whose symptoms it stands for."""
+
+    @classmethod
+    def of(cls, finding: Finding, *nodes: str, reach: Subject | None = None) -> ObservedFinding:
+        """Return what a rule has found. It is about `nodes`, unless the finding names others."""
+        subject = finding.subject
+        return cls(finding.as_problem(), replace(subject, nodes=subject.nodes or nodes), reach=reach)
+
+    @property
+    def code(self) -> str:
+        """That of its kind. Release 80bd2e1d sends none."""
+        return self.problem.get("code", "")
+
+    @property
+    def values(self) -> Mapping[str, Any]:
+        """What its sentences are made from."""
+        return self.problem.get("values", {})
+
+    @property
+    def is_error(self) -> bool:
+        """Whether its reporter takes it for an error."""
+        return self.problem["severity"] == Severity.ERROR
+
+    def is_a(self, *kinds: FindingKind) -> bool:
+        """Return whether it has the code of one of `kinds`."""
+        return any(kind.code == self.code for kind in kinds)
+
+
+@dataclass(frozen=True, slots=True)
+class AskedCluster:
+    """The nodes that have answered, and who serves each service."""
+
+    statuses: Mapping[str, FarmStatus]
+    view: FarmStatus
+    """The status whose members and shares count."""
+    services: Mapping[str, Serving]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all nodes that can answer have done so. If not, the word of its peers stands for a node."""
+        return self.statuses.keys() >= set(nodes_to_ask(self.view))
+
+    @property
+    def unserved(self) -> list[Serving]:
+        """The services that nobody serves. A node without a lease may only be cut off, so it knows of none."""
+        return [service for service in self.services.values() if not service.nodes and self.view["lease"]["valid"]]
+
+    def pair_of(self, subject: Subject) -> list[str]:
+        """Return the nodes with a replica of the subject's mirror; none if it is about no mirror."""
+        service = self.services.get(subject.services[0]) if subject.services else None
+        return list(self.view.get("pairs", {}).get(service.name, service.replicas)) if service else []
+
+    def reported(self) -> Iterator[ObservedFinding]:
+        """Yield the problems in all statuses. One that names no node is about its reporter."""
+        for node, status in self.statuses.items():
+            for problem in status["problems"]:
+                subject = subject_of(problem)
+                probed = {rule["group"] for rule in self.view["rules"] if is_about_rule(problem, rule)}
+                services = subject.services or tuple(sorted(probed))
+                yield ObservedFinding(problem, Subject(subject.nodes or (node,), services, subject.resource), node)
+
+
+def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> AskedCluster:
+    """Return the cluster as one node's status and those of the `others` show it."""
+    statuses = {next((member["name"] for member in status["members"] if member["self"]), ""): status}
+    if is_explained(status):
+        return AskedCluster(statuses, status, {})
+    statuses |= {node: other for node, other in others.items() if not isinstance(other, str) and other["farm"]}
+    statuses = dict(sorted(statuses.items()))
+    view = view_of(statuses)
+    return AskedCluster(statuses, view, {service.name: service for service in serving(view, statuses)})
+
+
+def view_of(statuses: Mapping[str, FarmStatus]) -> FarmStatus:
+    """Return the status whose members and shares count."""
+    return max(statuses.values(), key=_authority)
+
+
+def nodes_to_ask(status: FarmStatus) -> list[str]:
+    """Return the other members whose status a diagnosis needs. Nobody waits for a node or a farmd that is gone."""
+    heard = (member for member in status["members"] if not member["self"] and member["state"] not in SILENT)
+    gone = Unavailability.UNATTENDED.word
+    return [member["name"] for member in heard if all(share.get("hindrance") != gone for share in member["groups"])]
+
+
+def is_explained(status: FarmStatus) -> bool:
+    """Return whether one problem causes all the rest. A removed server hears nobody, but the others have not failed."""
+    return any(problem.get("explains_all") for problem in status["problems"])
+
+
+def _authority(status: FarmStatus) -> tuple[bool, int, bool]:
+    """Rank a status by how much its view counts. Release 80bd2e1d makes no forecast."""
+    return status["lease"]["valid"], status["view"]["epoch"] if status["view"] else 0, "if_fails" in status

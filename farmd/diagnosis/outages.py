@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the outages that only a person can end: a lost quorum, a split brain, no current replica.
+
+Each stands for the symptoms that `links.OF_AN_OUTAGE` lists, because none of their remedies helps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
+from farmd.diagnosis.replicas import PairLeft, ReplicaContent, pairs_left
+from farmd.findings.catalogue import recovery
+from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE
+from farmd.findings.catalogue.mirrors import SPLIT_BRAIN, VOTER_IS_NEW
+from farmd.findings.finding import FindingKind, Subject
+from farmd.model.nodes import SILENT
+
+if TYPE_CHECKING:
+    from farmd.model.answers import FarmStatus
+
+
+def silent_voters(view: FarmStatus) -> list[str]:
+    """Return the voters that send no heartbeats."""
+    return [member["name"] for member in view["members"] if member["voter"] and member["state"] in SILENT]
+
+
+def lacks_quorum(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
+    """Return whether nobody has a lease, nor will get one while the silent voters stay away."""
+    away = silent_voters(view)
+    if view["lease"]["valid"] or not away or any(vote["answers"] for vote in view.get("third_vote", ())):
+        return False
+    needs_all = all(any(map(FARM_NOT_STARTED.matches, status["problems"])) for status in statuses.values())
+    return needs_all or 2 * len(away) >= sum(member["voter"] for member in view["members"])
+
+
+def record_needs_all(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
+    """Return whether too few voters remember the registers, and one that a new record needs is away."""
+    new = sum(any(map(VOTER_IS_NEW.matches, status["problems"])) for status in statuses.values())
+    away = len(silent_voters(view))
+    return bool(new and away) and 2 * (new + away) >= sum(member["voter"] for member in view["members"])
+
+
+def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) -> Iterator[ObservedFinding]:
+    """Yield the outages that wait for a person. `problems` are those of all nodes."""
+    view, statuses = cluster.view, cluster.statuses
+    away = silent_voters(view)
+    everything = Subject((*statuses, *away), tuple(view.get("pairs", ())))
+    if lacks_quorum(view, statuses):
+        unstarted = next((problem for problem in problems if problem.is_a(FARM_NOT_STARTED)), None)
+        if unstarted and not any(problem.is_a(NO_LEASE) for problem in problems):
+            if everything.services:  # As after `farmctl restore`.
+                yield replace(unstarted, reach=everything)
+        elif all(problem.code for problem in problems):  # Release 80bd2e1d sends no codes.
+            found = recovery.NO_QUORUM(left=list(statuses), away=away)
+            reported = next((problem for problem in problems if problem.is_a(NO_LEASE)), None)
+            if reported:  # Its action is the console's button.
+                found = found.kind.variant(action=reported.problem.get("order", ""))(
+                    **{**reported.values, **found.values}
+                )
+            yield ObservedFinding.of(found, *statuses, reach=everything)
+    elif voters := _voters_without_records(view, statuses):
+        yield ObservedFinding.of(recovery.VOTES_LOST(voters=voters, absent=away), *voters, reach=everything)
+    else:
+        for pair in pairs_left(view, statuses):
+            yield from _of_pair(pair, cluster, problems)
+
+
+def _of_pair(pair: PairLeft, cluster: AskedCluster, problems: Sequence[ObservedFinding]) -> Iterator[ObservedFinding]:
+    holders = [replica.node for replica in pair.replicas]
+    reach = Subject(tuple(pair.absent), (pair.name,))
+    if pair.is_split:
+        split = SPLIT_BRAIN(mirror=pair.name).variant(remedy=recovery.SPLIT_BRAIN_REMEDY)
+        yield ObservedFinding.of(split, *holders, reach=reach)
+    elif pair.primary and pair.primary.mirror.get("restoring"):
+        for problem in problems:
+            if problem.is_a(recovery.RESTORE_UNFINISHED) and problem.subject.services == reach.services:
+                yield replace(problem, reach=reach)
+    elif record_needs_all(cluster.view, cluster.statuses) and any(replica.lacks_arbiter for replica in pair.replicas):
+        away = silent_voters(cluster.view)
+        lost = recovery.RECORDS_LOST(module=pair.name, absent=away)
+        yield ObservedFinding.of(lost, *holders, reach=replace(reach, nodes=(*cluster.statuses, *away)))
+    elif pair.waits_for_person and (kind := _why_no_primary(pair)):
+        yield ObservedFinding.of(kind(module=pair.name, holders=holders, absent=pair.absent), *holders, reach=reach)
+
+
+def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
+    """Return the voters that take a cluster for new although it has run, if the others are no majority."""
+    unstarted = [node for node, status in statuses.items() if any(map(FARM_NOT_STARTED.matches, status["problems"]))]
+    voters = [member["name"] for member in view["members"] if member["voter"]]
+    new = [node for node in voters if node in unstarted]
+    is_blocked = not view["lease"]["valid"] and 2 * (len(new) + len(silent_voters(view))) >= len(voters)
+    return new if is_blocked and len(unstarted) < len(statuses) else []
+
+
+def _why_no_primary(pair: PairLeft) -> FindingKind | None:
+    """Return the cause; None if the nodes' own problems say it better."""
+    contents = {replica.content for replica in pair.replicas}
+    if ReplicaContent.UNKNOWN in contents or any(
+        replica.is_connected == bool(pair.absent) for replica in pair.replicas
+    ):
+        return None
+    if any(replica.mirror.get("barred") or replica.mirror.get("has_disk_trouble") for replica in pair.replicas):
+        return None
+    if any(replica.lacks_record for replica in pair.replicas):
+        return recovery.RECORDS_LOST
+    if contents == {ReplicaContent.NEW}:
+        return recovery.ONLY_NEW_REPLICA if pair.absent else recovery.ONLY_NEW_REPLICAS
+    if any(replica.content is ReplicaContent.CONSISTENT and not replica.is_stale for replica in pair.replicas):
+        return None
+    if not pair.absent:
+        return recovery.NO_CURRENT_REPLICA
+    return recovery.ONLY_STALE_REPLICA if ReplicaContent.CONSISTENT in contents else recovery.ONLY_HALF_SYNCED_REPLICA

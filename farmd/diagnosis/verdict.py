@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Decides whether the cluster is healthy, and what the clients of each service get.
+
+A service is at risk whenever its next failure may not be survived. If only a warning stands behind that, such as a
+drain or two nodes without a tiebreaker, the cluster is still healthy: planned work and upgrades wait for health.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
+from farmd.diagnosis.fates import ServiceFate, fates, needed_voters
+from farmd.diagnosis.rules import single_replicas
+from farmd.diagnosis.serving import Serving
+from farmd.findings.catalogue.health import NO_TAKEOVER, NODE_UNAVAILABLE, SERVICE_DOWN, SERVICE_STOPPED
+from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, ONE_VOTER
+from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
+from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED
+from farmd.findings.catalogue.sync import SYNC_LOCAL_CHANGE
+from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
+
+RISK_WARNINGS = (NO_TIEBREAKER, ONE_VOTER, NO_AUTOMATIC_FAILOVER, STANDBY_TEST_FAILED)
+"""They put a service at risk, and leave the cluster healthy."""
+
+
+class ServiceState(StrEnum):
+    """What the clients of a service get."""
+
+    SERVED = "served"
+    AT_RISK = "at-risk"
+    """Some clients fail, or the next failure may not be survived."""
+    DOWN = "down"
+    STOPPED = "stopped"
+    """People have stopped it everywhere."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceVerdict:
+    """The state of one service, the nodes that serve it, and the text and code of its gravest problem."""
+
+    name: str
+    state: ServiceState
+    nodes: Sequence[str] = ()
+    why: str = ""
+    code: str = ""
+    if_fails: Mapping[str, ServiceFate] = field(default_factory=dict)
+    """For each node that serves it or is ready to."""
+
+
+class HealthJudge:
+    """Weighs all that was observed, whatever explains it. Only a node's turn in a rolling operation is excused."""
+
+    def __init__(
+        self,
+        cluster: AskedCluster,
+        problems: Sequence[ObservedFinding],
+        not_serving: Sequence[ObservedFinding],
+        stand_in: Callable[[ObservedFinding], ObservedFinding],
+    ) -> None:
+        def told(observations: Iterable[ObservedFinding]) -> list[ObservedFinding]:
+            return [each for each in dict.fromkeys(map(stand_in, observations)) if not each.is_a(ROLL_UNDER_WAY)]
+
+        self._cluster = cluster
+        self._errors = told(problem for problem in problems if problem.is_error or problem.problem.get("is_departure"))
+        self._not_serving = told(not_serving)
+        # A takeover may need the vote of a new voter.
+        lacking_votes = (problem for problem in problems if problem.is_a(NO_SPARE_VOTE, VOTER_IS_NEW))
+        self._risks = [*single_replicas(cluster), *lacking_votes]
+        self._warnings = [problem for kind in RISK_WARNINGS for problem in problems if problem.is_a(kind)]
+        self.needed_voters = needed_voters(cluster.view, cluster.statuses)
+
+    def reasons(self) -> list[ObservedFinding]:
+        """Return why the cluster is not healthy, the gravest first; nothing if it is."""
+        has_outage = any(error.reach for error in self._errors)
+        reasons = self._errors if has_outage else self._not_serving or self._errors or self._risks
+        down = [service for service in self._cluster.unserved if not service.is_stopped]
+        whole = [ObservedFinding.of(SERVICE_DOWN(group=service.name, ports=service.dead_ports)) for service in down]
+        whole += (error for error in self._errors if error.is_a(SERVICE_STOPPED))
+        said = {reason.subject.services for reason in whole if self._cluster.is_complete}
+        parts = (NODE_UNAVAILABLE, SERVICE_STOPPED)
+        return [
+            *whole,
+            *(reason for reason in reasons if not (reason.is_a(*parts) and reason.subject.services in said)),
+        ]
+
+    def judge(self, service: Serving) -> tuple[ServiceState, ObservedFinding | None, Mapping[str, ServiceFate]]:
+        """Return a service's state, its gravest problem, and what the failure of each node would do to it."""
+        if service.is_stopped and not service.nodes:
+            return ServiceState.STOPPED, None, {}
+        faults = [fault for fault in (*self._errors, *self._not_serving, *self._risks) if self._affects(fault, service)]
+        faults.sort(key=lambda fault: not fault.subject.services)
+        has_fault = any("node" not in fault.problem for fault in faults)
+        if_fails = fates(service, self._cluster.view, self.needed_voters, has_fault=has_fault)
+        if not service.nodes:
+            return ServiceState.DOWN, next(iter(faults), None), if_fails
+        faults += (warning for warning in self._warnings if self._affects(warning, service))
+        for node, fate in if_fails.items():
+            if self._cluster.is_complete and not fate.goes_on:
+                faults.append(ObservedFinding.of(NO_TAKEOVER(peer=node, group=service.name)))
+        return (ServiceState.AT_RISK, faults[0], if_fails) if faults else (ServiceState.SERVED, None, if_fails)
+
+    def _affects(self, fault: ObservedFinding, service: Serving) -> bool:
+        if fault.subject.services:
+            return service.name in fault.subject.services
+        if "node" in fault.problem:  # A node that is away matters only if no other is spare.
+            return bool(self.needed_voters) or len(service.nodes) + len(service.standbys) < 2
+        return not (fault.is_a(SYNC_LOCAL_CHANGE) and service.name in self._cluster.view.get("pairs", ()))

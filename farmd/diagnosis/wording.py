@@ -1,0 +1,160 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Words observations for people and for the released JSON. It runs last, and makes every text printable."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from farmd.base.phrases import some_of, with_node_name
+from farmd.base.terminal import printable
+from farmd.diagnosis.cluster import ObservedFinding
+from farmd.findings.catalogue.mirrors import SPLIT_BRAIN
+from farmd.findings.finding import Impact, Severity, Subject
+
+if TYPE_CHECKING:
+    from farmd.model.answers import ProblemData
+
+SUMMARY_CHARACTERS = 120
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemCause:
+    """A problem that no other explains."""
+
+    problem: ProblemData
+    impact: Impact
+    subject: Subject
+    consequences: Sequence[ProblemData] = ()
+    """The problems that only follow from it."""
+
+    @property
+    def code(self) -> str:
+        """That of the problem. Release 80bd2e1d sends none."""
+        return self.problem.get("code", "")
+
+    @property
+    def identity(self) -> tuple[str, Subject]:
+        """Equal for as long as it is the same fault, whatever its text says."""
+        return self.code, self.subject
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """Those on which something is wrong."""
+        return self.subject.nodes
+
+    @property
+    def services(self) -> tuple[str, ...]:
+        """Without any, it concerns all that its nodes do."""
+        return self.subject.services
+
+    @property
+    def severity(self) -> Severity:
+        """An error or a warning."""
+        return Severity(self.problem["severity"])
+
+    @property
+    def text(self) -> str:
+        """What is wrong."""
+        return self.problem["text"]
+
+    @property
+    def remedy(self) -> str:
+        """What to do."""
+        return self.problem["next_step"]
+
+
+class Wording:
+    """Remembers the problem that tells of each observation. Those that differ only in their server share one."""
+
+    def __init__(self, node_count: int) -> None:
+        self._node_count = node_count
+        self._problems: dict[ObservedFinding, ProblemData] = {}
+
+    def merge(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
+        """Return the problems that tell of `observations`, each once, and say which nodes report them."""
+        observations = list(observations)
+        equal: dict[tuple[str, str], list[ObservedFinding]] = {}
+        for observation in observations:
+            if observation not in self._problems:
+                name = re.compile(rf"(?<![\w-]){re.escape(_server(observation))}(?![\w-])")
+                # Two replicas may each need another command.
+                sentences = name.sub("", self._text(observation)), name.sub("", observation.problem["next_step"])
+                equal.setdefault(sentences, []).append(observation)
+        for alike in equal.values():
+            self._problems |= dict.fromkeys(alike, self._as_one(alike))
+        return self.of_all(observations)
+
+    def of(self, observation: ObservedFinding) -> ProblemData:
+        """Return the problem that tells of an observation."""
+        return self._problems.get(observation) or _worded(
+            self._text(observation), observation.problem["next_step"], [observation]
+        )
+
+    def of_all(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
+        """Return the problems that tell of `observations`, each once."""
+        problems: dict[tuple[str, str], ProblemData] = {}
+        for problem in map(self.of, observations):
+            problems.setdefault((problem["text"], problem["next_step"]), problem)
+        return list(problems.values())
+
+    def remedy(self, reason: ObservedFinding, problems: Sequence[ProblemData]) -> str:
+        """Return the remedy of the problem that is closest to `reason`. Else errors come before warnings."""
+        own = self.of(reason)
+
+        def distance(problem: ProblemData) -> tuple[bool, bool, bool]:
+            shares_subject = any(key in own and own.get(key) == problem.get(key) for key in ("node", "module"))
+            return problem["text"] != own["text"], not shares_subject, problem["severity"] != Severity.ERROR
+
+        return min(problems, key=distance, default=own)["next_step"]
+
+    def _text(self, observation: ObservedFinding) -> str:
+        text = observation.problem["text"]
+        return with_node_name(observation.reporter, text) if observation.reporter and self._node_count > 1 else text
+
+    def _as_one(self, alike: Sequence[ObservedFinding]) -> ProblemData:
+        first = min(alike, key=_server)
+        text, step = self._text(first), first.problem["next_step"]
+        reporters = sorted({observation.reporter for observation in alike} - {""})
+        if _server(first) in text:
+            others = sorted({_server(observation) for observation in alike} - {_server(first)})
+            text += f" (also on {some_of(others)})" if others else ""
+            step += f". Do the same on {some_of(others)}" if others and "server" in first.values else ""
+        elif len(reporters) < self._node_count:
+            text = f"{some_of(reporters)} {'say' if reporters[1:] else 'says'}: {text}"
+        if len(reporters) == 1 < self._node_count and step:
+            # The remedy of a split brain is for both servers. That of a module may name its node, yet not be for it.
+            says_where = first.is_a(SPLIT_BRAIN) or (reporters[0] in step and "module" not in first.problem)
+            step = step if says_where else f"On {reporters[0]}: {step}"
+        return _worded(text, step, [first, *alike])
+
+
+def summary(problems: Sequence[ProblemData]) -> str:
+    """Return the first texts, in at most `SUMMARY_CHARACTERS`, and how many more there are."""
+    texts = [problem["text"] for problem in problems]
+    for count in range(len(texts), 0, -1):
+        shown, more = "; ".join(texts[:count]), f"; and {len(texts) - count} more" * (count < len(texts))
+        room = SUMMARY_CHARACTERS - len(more)
+        if len(shown) <= room:
+            return shown + more
+        if count == 1:
+            return f"{shown[: room - 3].rsplit(' ', 1)[0]}...{more}"
+    return ""
+
+
+def _server(observation: ObservedFinding) -> str:
+    """Return the server that "this node" means in a text; "" if the text names its nodes, whoever reports it."""
+    if not observation.reporter or "node" in observation.problem or {"peer", "serving"} & observation.values.keys():
+        return ""
+    return str(observation.values.get("server", observation.reporter))
+
+
+def _worded(text: str, step: str, alike: Sequence[ObservedFinding]) -> ProblemData:
+    """Texts hold what people and programs have written, such as the note of a deployment."""
+    about = sorted({node for observation in alike for node in observation.subject.nodes})
+    reporters = sorted({observation.reporter for observation in alike} - {""})
+    problem = alike[0].problem | {"text": printable(text), "next_step": printable(step)}
+    subject = alike[0].subject.as_data() | {"nodes": about}
+    return problem | {"reported_by": reporters or about, "about": about, "subject": subject}
