@@ -4,10 +4,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
@@ -71,62 +70,24 @@ def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -
     return answer
 
 
-def rollback(
-    cluster: Clients, revision: int | None, *, alone: bool = False, agree: Callable[[str], None] | None = None
-) -> Steps[None]:
-    """Go back to `revision`; without one, undo the last change that a person made.
-
-    `agree` asks a person, who has seen what is undone. It raises at a no.
-    """
-    if revision is None:  # A request with a number is safe to repeat if its answer gets lost.
-        revision = _before_last_change(now := cluster.client().configuration().data)
-        if not (now.get("is_reloaded") or now["revision"]["confirm_s"]):
-            _refuse_beside_an_edit(cluster.client(), revision)
-        _refuse_if_taken_back(revision, cluster.client().revisions().data["revisions"])
-    if agree is not None:
-        yield from _show_undone(cluster, revision)
-    with suppress(FarmError):  # A rollback is needed most when other things fail.
-        yield from _warn_of_newer_files(cluster.client())
-    if agree is not None:
-        agree(f"Take the configuration back to revision {revision}?")
-    yield from apply(cluster, revision=revision, alone=alone)
+def before_last_change(cluster: Clients) -> int:
+    """Return the revision that undoes a person's last change. A request with that number is safe to repeat."""
+    revision = _before_last_change(now := cluster.client().configuration().data)
+    if not (now.get("is_reloaded") or now["revision"]["confirm_s"]):
+        _refuse_beside_an_edit(cluster.client(), revision)
+    _refuse_if_taken_back(revision, cluster.client().revisions().data["revisions"])
+    return revision
 
 
-def _show_undone(cluster: Clients, target: int) -> Steps[None]:
+def preview_rollback(cluster: Clients, target: int, **wanted: Any) -> Steps[None]:
     """Say what a rollback to revision `target` would change. Raises NotFound if there is no such revision."""
     client = patient_client(cluster)
     client.revision(target)
     difference = ""
     with suppress(FarmError):  # A rollback has rules of its own, and says itself if it is refused.
-        difference = client.compare_configuration(revision=target).data["difference"]
+        difference = client.compare_configuration(revision=target, **wanted).data["difference"]
     if difference:
         yield Progress("difference", difference)
-    for later in client.revisions().data["revisions"]:
-        if later["number"] > target:
-            made = f"revision {later['number']} by {later['made_by']} at {later['made_at']}"
-            yield Progress("undoes", f"this undoes {made}: {later['why']}")
-
-
-def _warn_of_newer_files(client: Client) -> Steps[None]:
-    """Warn if the cluster's last change is a deployment or a publication: the person may mean that."""
-    paths = {path["path"] for path in client.sync().data["paths"] if not path["is_certbots"]}
-    if not paths:
-        return
-    versions = [version for version in client.sync_history().data["versions"] if paths & version["paths"].keys()]
-    if not versions:
-        return
-    newest, *earlier = versions
-    before = next((version for version in earlier if version["paths"].keys() & newest["paths"].keys()), None)
-    if before is None or before.get("is_rejected"):
-        return  # `farmctl sync rollback` would change nothing.
-    made_at = client.configuration().data["revision"]["made_at"]
-    # A version's time has whole seconds.
-    if not made_at or datetime.fromisoformat(newest["at"]) >= datetime.fromisoformat(made_at).replace(microsecond=0):
-        last = f"the last change is version {newest['number']} of {listed(list(newest['paths']))}"
-        text = (
-            f"{last}, but this command takes back only the configuration. `farmctl sync rollback` undoes that version"
-        )
-        yield Progress("newer-files", text, values={"version": newest["number"]}, kind="warning")
 
 
 def reload(cluster: Clients) -> Steps[None]:

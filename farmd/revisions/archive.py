@@ -14,7 +14,7 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.files.durable import replace_file
 from farmd.findings.catalogue.revisions import NO_SUCH_REVISION
-from farmd.revisions.files import ClusterFiles
+from farmd.revisions.files import ClusterFiles, changed_parts
 from farmd.revisions.revision import Revision
 
 KEPT = 30
@@ -65,6 +65,16 @@ class RevisionArchive:
         known = self._read(self._path(revision).name) if revision.is_undo else []
         when = {"made_at": utc_text(datetime.fromtimestamp(known[0].since_s, UTC))} if known else {}
         return revision.summary() | when
+
+    def summaries(self) -> list[dict[str, Any]]:
+        """Return the `summary` of each revision, oldest first. It has `parts` if the revision before it is kept."""
+        revisions = [archived.revision for archived in self.all()]
+        files = {revision.rank.digest: revision.files for revision in revisions}
+        found = []
+        for revision in revisions:
+            before = files.get(revision.follows)
+            found.append(self.summary(revision) | ({"parts": changed_parts(before, revision.files)} if before else {}))
+        return found
 
     def add(self, revision: Revision) -> None:
         """Keep it: it is the newest. Durable when this returns. Raises OSError."""

@@ -7,7 +7,7 @@ import base64
 import difflib
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Any
@@ -53,6 +53,12 @@ class ClusterFiles:
     def with_those_of(self, earlier: ClusterFiles) -> ClusterFiles:
         """The `earlier` files with the present keys, because a removed server knows the old keys."""
         return replace(earlier, keys=self.keys)
+
+    def with_parts_of(self, earlier: ClusterFiles, parts: Collection[str]) -> ClusterFiles:
+        """These files, with the `earlier` ones of `parts`. See `changed_parts`."""
+        kept = {path: file for path, file in self.modules.items() if _part(path) not in parts}
+        back = {path: file for path, file in earlier.modules.items() if _part(path) in parts}
+        return replace(self, farm_toml=(earlier if FARM_TOML in parts else self).farm_toml, modules=kept | back)
 
     def undone_to(self, earlier: ClusterFiles) -> ClusterFiles:
         """As `with_those_of`, and members keep their present addresses and names.
@@ -128,6 +134,16 @@ def edited(old: ClusterFiles, new: ClusterFiles) -> list[str]:
     found = ["farm.toml"] if old.farm_toml != new.farm_toml else []
     found += [name for name in KEYS if old.keys.get(name) != new.keys.get(name)]
     return found + sorted({f"modules/{path}" for path, _ in old.modules.items() ^ new.modules.items()})
+
+
+def changed_parts(old: ClusterFiles, new: ClusterFiles) -> list[str]:
+    """What has changed and can be undone by itself: `farm.toml`, and `modules/NAME` for each module."""
+    modules = {_part(path) for path, _ in old.modules.items() ^ new.modules.items()}
+    return [FARM_TOML] * (old.farm_toml != new.farm_toml) + sorted(modules)
+
+
+def _part(path: str) -> str:
+    return f"modules/{path.partition('/')[0]}"
 
 
 def difference(old: ClusterFiles, new: ClusterFiles) -> str:

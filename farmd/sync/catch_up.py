@@ -139,6 +139,6 @@ def _emit_caught_up(node: SyncNode, path: str, before: Version, history: list[Ve
     if before and is_bypassed(before, history):
         text = (
             f"version {before.number} of {path} from {before.node} is replaced by one that was published without it, "
-            f"as in a partition. `farmctl sync history` on {node.me} still has it"
+            f"as in a partition. `farmctl history` on {node.me} still has it"
         )
         node.emit("sync.bypassed", text, {"path": path, "version": before.number})

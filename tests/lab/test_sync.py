@@ -156,20 +156,21 @@ def test_a_rollback_of_the_configuration_after_a_publication_asks_a_person_and_w
     for text in ("first", "second"):
         (home(farm, "node1") / "site/page").write_text(text)
         must(farm, "node1", "sync")
-    advice = "`farmctl sync rollback` undoes that version"
+    advice = "`farmctl rollback release-2` undoes it"
 
     def is_shared() -> bool:
         return "[[shared]]" in (home(farm, "node1") / "farm.toml").read_text()
 
-    declined = at_a_terminal(farm, "\n", "rollback")
+    offered = at_a_terminal(farm, "\n", "rollback")
+    assert (offered.returncode != 0, "back to release-1" in " ".join(offered.stderr.split())) == (True, True), offered
+
+    declined = at_a_terminal(farm, "\n", "rollback", "config")
     shown = " ".join(declined.stderr.split())
     assert (declined.returncode != 0, is_shared()) == (True, True), declined
-    assert all(words in shown for words in ("-[[shared]]", "this undoes revision 1", "version 2 of site", advice)), (
-        shown
-    )
+    assert all(words in shown for words in ("-[[shared]]", "config-1", advice)), shown
 
     script = farmctl(farm, "node1", "rollback")
     assert (script.returncode, is_shared(), advice in " ".join(script.stderr.split())) == (0, False, True), script
 
     agreed = at_a_terminal(farm, "y\n", "rollback")
-    assert (agreed.returncode, is_shared(), "sync rollback" in agreed.stderr) == (0, True, False), agreed
+    assert (agreed.returncode, is_shared(), advice in agreed.stderr) == (0, True, False), agreed

@@ -1,16 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl apply`, `diff`, `history`, `rollback` and `confirm`: the cluster's one configuration."""
+"""`farmctl apply`, `diff` and `confirm`: the cluster's one configuration."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from farmd.cli.options import agree
-from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.operations import change
 
@@ -60,43 +57,6 @@ def diff(session: Session, file: FileArgument = None) -> None:
     ]
     parts = [answer.data["difference"], answer.data.get("node_edit"), *others]
     session.show(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
-
-
-@verb(any_node=True)
-def history(
-    session: Session,
-    revision: Annotated[int | None, typer.Argument(metavar="REVISION", help="Show what this revision changed")] = None,
-) -> None:
-    """Show who changed the configuration, when and what."""
-    if revision is not None:
-        answer = session.client().revision(revision)
-        session.show(answer, answer.data["difference"] or f"revision {revision} changed no file")
-        return
-    answer = session.client().revisions()
-    rows = [(str(one["number"]), one["made_at"], one["made_by"], one["why"]) for one in answer.data["revisions"]]
-    shown = table(("REVISION", "AT", "BY", "WHAT"), rows, right=("REVISION",))
-    session.show(answer, shown if rows else "nobody has applied a change yet")
-
-
-@verb(any_node=True)
-def rollback(
-    session: Session,
-    revision: Annotated[int | None, typer.Argument(metavar="REVISION", help="[default: the one before]")] = None,
-    alone: AloneOption = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask")] = False,
-) -> None:
-    """Undo the last change of the configuration.
-
-    At a terminal it shows what it would undo, and asks. To undo a deployment or a publication of files, use
-    `farmctl sync rollback`.
-
-    If you made the change with `farmctl apply`, a second rollback undoes the first one. To go further back, name a
-    REVISION that `farmctl history` shows. The keys, the nodes and their addresses stay as they are now.
-
-    To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
-    """
-    asks = sys.stdin.isatty() and not (yes or session.json)
-    session.follow(change.rollback(session, revision, alone=alone, agree=agree if asks else None))
 
 
 @verb(any_node=True)

@@ -30,6 +30,8 @@ class WantedFiles(_WithFiles):
 
     revision: int | None = None
     """Go back to this revision."""
+    only: list[str] | None = None
+    """With `revision`: only these parts go back, each `farm.toml` or `modules/NAME`."""
     confirm: bool | None = None
     remove: str | None = None
     """A member."""

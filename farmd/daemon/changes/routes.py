@@ -203,8 +203,7 @@ class ConfigurationRoutes(Controller):
         return voter_set is None or read_voter_set(voter_set).voters <= self._config.voters
 
     async def _all(self, _: Request) -> Mapping[str, Any]:
-        archive = self._coordinator.archive
-        return {"revisions": await asyncio.to_thread(lambda: [archive.summary(one.revision) for one in archive.all()])}
+        return {"revisions": await asyncio.to_thread(self._coordinator.archive.summaries)}
 
     async def _one(self, request: Request) -> Mapping[str, Any]:
         known = await asyncio.to_thread(self._coordinator.archive.all)
@@ -247,7 +246,8 @@ class ConfigurationRoutes(Controller):
                 changes += paragraphs(undo_warnings(coordinator.newest().files, old.files, files))
             return files, why
 
-        is_verdict = bool(body.confirm) or body.revision is not None
+        # A rollback of some parts would keep another change that waits for its confirmation.
+        is_verdict = bool(body.confirm) or (body.revision is not None and body.only is None)
         content = MirrorContent(body.data_of, body.data_on)
         made = await coordinator.change(
             make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
@@ -326,7 +326,11 @@ class ConfigurationRoutes(Controller):
         match body:
             case WantedFiles(revision=int(number)):
                 since = [one.revision.files for one in self._coordinator.archive.all() if one.revision.number > number]
-                return back_to(number, self._coordinator.archive.find(number).files, files, since)
+                old = self._coordinator.archive.find(number).files
+                if body.only is None:
+                    return back_to(number, old, files, since)
+                back, why = back_to(number, files.with_parts_of(old, body.only), files, since)
+                return back, f"{why} (only {listed(body.only)})"
             case WantedFiles(confirm=True) if newest.is_undo:
                 raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
             case WantedFiles(confirm=True):

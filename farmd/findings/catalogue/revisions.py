@@ -1,8 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """Why a new revision is refused: somebody else's change, an edit, or an undo is in its way."""
 
-from farmd.base.errors import FarmError, NotFound, PeerError
-from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE, EDIT_DROPS_MEMBER, ROLLBACK_REVIVES_MIRROR
+from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
+from farmd.findings.catalogue.changes import (
+    CONFIRMED_TOO_LATE,
+    EDIT_DROPS_MEMBER,
+    ONLY_KEYS_DIFFER,
+    ROLLBACK_REVIVES_MIRROR,
+)
 from farmd.findings.catalogue.files import TOO_LARGE
 from farmd.findings.catalogue.system import FILE_UNREADABLE
 from farmd.findings.finding import refusal
@@ -32,7 +37,7 @@ REVISION_TAKEN_BACK = CONFIRMED_TOO_LATE.variant(
 LAST_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
     about="rollback",
     text="{cause}, so farmd has undone it already",
-    remedy="To go to another revision, name one that `farmctl history` shows",
+    remedy="To undo another change, name one that `farmctl history` shows",
 )
 OTHER_EDITS = EDIT_DROPS_MEMBER.variant(
     about="{files:,}",
@@ -84,6 +89,23 @@ NO_SUCH_REVISION = refusal(
     "this server does not have that revision",
     "See `farmctl history`",
     raises=NotFound,
+)
+NO_SUCH_CHANGE = NO_SUCH_REVISION.variant(about="{name}", text="this node's history has no such change")
+NOTHING_BEFORE_RELEASE = NO_SUCH_REVISION.variant(about="{name}", text="this node keeps no release from before it")
+BAD_CHANGE_NAME = refusal(
+    "bad-change-name",
+    "{name}",
+    "that is not the name of a change",
+    "Give one that `farmctl history` shows, such as release-5 or config-7, or `release` or `config` for the last one",
+    raises=BadRequest,
+)
+NOTHING_TO_UNDO = ONLY_KEYS_DIFFER.variant(
+    about="{name}", text="it has changed no settings and no module", remedy="Name another one of `farmctl history`"
+)
+UNDO_BRINGS_REJECTED_BACK = CONFIRMED_TOO_LATE.variant(
+    about="{name}",
+    text="farmd has made it to undo a rejected change",
+    remedy="To have that change after all, make it again. To go further back, name an earlier one of `farmctl history`",
 )
 NO_EARLIER_MODULE = NO_SUCH_REVISION.variant(about="module {module}", text="no earlier version of it is kept")
 CLUSTER_FILE_UNREADABLE = FILE_UNREADABLE.variant(remedy="Run farmd as root", raises=FarmError)

@@ -1,0 +1,210 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`farmctl history` and `rollback`: one list of settings, modules and releases, and one way back."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from farmd.base.errors import FarmError, NotFound
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.cli import sync
+from farmd.cli.cluster.configuration import AloneOption
+from farmd.cli.options import YesOption, agree
+from farmd.cli.output import local_clock, note, table, warn
+from farmd.cli.session import Session, verb
+from farmd.findings.catalogue import revisions as found
+from farmd.model.sync import SyncHistory
+from farmd.operations import change
+from farmd.revisions.history import (
+    ChangeEntry,
+    HistoryKind,
+    entries_of,
+    last_change,
+    parts_of,
+    undone_with,
+    version_before,
+)
+
+if TYPE_CHECKING:
+    from farmd.client import Answer
+
+_NAME = re.compile(r"(?:config|release)(?:-[0-9]{1,9})?|[0-9]{1,9}")
+_HEAD = ("CHANGE", "AT", "BY", "WHAT")
+
+
+@verb(any_node=True)
+def history(
+    session: Session,
+    name: Annotated[str | None, typer.Argument(metavar="[CHANGE]", help="Show this one, such as config-7")] = None,
+) -> None:
+    """Show who changed settings, modules and releases, when and what. The newest change is last."""
+    _refuse_bad_name(name)
+    if name is not None and (number := name.removeprefix(f"{HistoryKind.CONFIG}-")).isdecimal():
+        answer = session.client().revision(int(number))
+        session.show(answer, answer.data["difference"] or f"revision {number} changed no file")
+        return
+    answer, entries = _read(session, needs_releases=False)
+    if name is not None:
+        entries = [_find(entries, name)]
+    changes = [{"name": entry.name, **asdict(entry)} for entry in entries]
+    answer = replace(answer, raw={**answer.raw, "data": answer.data | {"changes": changes}})
+    session.show(answer, _table(entries) if entries else "nobody has applied a change yet")
+
+
+@verb(any_node=True)
+def rollback(
+    session: Session,
+    name: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[CHANGE]",
+            help="A name that `farmctl history` shows, such as release-5 or config-7; `release` or `config` for the "
+            "last one of its kind",
+        ),
+    ] = None,
+    alone: AloneOption = False,
+    message: sync.NoteOption = "",
+    accept: sync.LossOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Undo a release, or a change of settings or modules.
+
+    Later changes of the same shared path, module or farm.toml are undone with it. At a terminal it shows all that, and
+    asks. A release goes back node by node, with checks. Migrations, keys, nodes and their addresses stay as they are.
+
+    Without CHANGE, at a terminal, it offers the last change of any kind. In a script that means `config`, so say
+    `farmctl rollback release` there. A plain number takes the whole configuration back TO that revision.
+
+    To take a module of mode mirror away, use `farmctl module remove`. To bring it back, use `farmctl module add`.
+    """
+    _refuse_bad_name(name)
+    at_terminal = sys.stdin.isatty() and not session.json
+    asks = at_terminal and not yes
+    is_whole_config = name is None or name == HistoryKind.CONFIG or name.isdecimal()
+    entries: list[ChangeEntry] = []
+    if is_whole_config:
+        with suppress(FarmError):  # A rollback is needed most when other things fail.
+            entries = _read(session, needs_releases=False)[1]
+    else:
+        entries = _read(session, needs_releases=str(name).startswith(HistoryKind.RELEASE))[1]
+    last = last_change(entries)
+    if last is not None and last.kind is HistoryKind.RELEASE:
+        if name is None and at_terminal:
+            name = HistoryKind.RELEASE
+        elif is_whole_config and not last.is_rejected and version_before(entries, last):
+            only = "but this command takes back only the configuration"
+            note(f"farmctl: warning: the last change is {last.name}, {only}. `farmctl rollback {last.name}` undoes it")
+    if name is not None and name.startswith(HistoryKind.RELEASE):
+        _undo_release(session, entries, name, message, accept or (), asks=asks)
+    elif name is not None and not is_whole_config:
+        _undo_config(session, entries, _find(entries, name), alone=alone, asks=asks)
+    else:
+        target = int(name) if name and name.isdecimal() else change.before_last_change(session)
+        if at_terminal:
+            later = [entry for entry in entries if entry.kind is HistoryKind.CONFIG and entry.number > target]
+            session.follow(change.preview_rollback(session, target))
+            _show_undone(later)
+        if asks:
+            agree(f"Take the configuration back to revision {target}?")
+        session.follow(change.apply(session, revision=target, alone=alone))
+
+
+def _undo_release(
+    session: Session, entries: Sequence[ChangeEntry], name: str, message: str, accept: Sequence[str], *, asks: bool
+) -> None:
+    release = _find(entries, name)
+    if release.is_rejected:  # `farmctl deploy || farmctl rollback release` must not undo the good release before it.
+        note(_table([release]))
+        earlier = version_before(entries, release)
+        further = f". To undo the one before it, run `farmctl rollback {earlier.name}`" if earlier else ""
+        session.done(f"farmd has undone this release already, so nothing is changed{further}")
+        return
+    _refuse_undo_of_undo(release)
+    if (goal := version_before(entries, release)) is None:
+        raise found.NOTHING_BEFORE_RELEASE.error(name=release.name)
+    undone = undone_with(entries, release)
+    paths = list(release.parts or ())
+    _show_undone(undone)
+    if migrated := [entry.name for entry in undone if entry.has_migration]:
+        warn([f"a rollback does not undo the migration of {listed(migrated)}: the old code meets the new database"])
+    if asks:
+        agree(f"Take {printable(listed(paths))} back to {goal.name}, node by node?")
+    sync.rollback(session, goal.number, paths, message, list(accept))
+
+
+def _undo_config(
+    session: Session, entries: Sequence[ChangeEntry], first: ChangeEntry, *, alone: bool, asks: bool
+) -> None:
+    if first.is_rejected:
+        raise found.LAST_CHANGE_UNDONE.error(cause=f"nobody confirmed {first.name}")
+    _refuse_undo_of_undo(first)
+    if first.parts == ():
+        raise found.NOTHING_TO_UNDO.error(name=first.name)
+    undone = undone_with(entries, first)
+    later = [entry for entry in entries[entries.index(first) :] if entry.kind is HistoryKind.CONFIG]
+    wanted: dict[str, Any] = {} if parts_of(undone) == parts_of(later) else {"only": parts_of(undone)}
+    session.follow(change.preview_rollback(session, first.number - 1, **wanted))
+    _show_undone(undone)
+    if asks:
+        agree(f"Undo {listed([entry.name for entry in undone])}?")
+    session.follow(change.apply(session, revision=first.number - 1, alone=alone, **wanted))
+
+
+def _refuse_undo_of_undo(entry: ChangeEntry) -> None:
+    if entry.is_undo:
+        raise found.UNDO_BRINGS_REJECTED_BACK.error(name=entry.name)
+
+
+def _refuse_bad_name(name: str | None) -> None:
+    if name is not None and not _NAME.fullmatch(name):
+        raise found.BAD_CHANGE_NAME.error(name=printable(name))
+
+
+def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, Any]], list[ChangeEntry]]:
+    """Return farmd's list of revisions, and all changes."""
+    client = session.client()
+    answer = client.revisions()
+    releases, certbots = SyncHistory(versions=[]), []
+    try:
+        if paths := client.sync().data["paths"]:
+            certbots = [path["path"] for path in paths if path["is_certbots"]]
+            releases = client.sync_history().data
+    except NotFound:
+        pass  # This farmd has no shared paths.
+    except FarmError as error:
+        if needs_releases:
+            raise
+        warn([f"releases are left out: {error.cause}"])
+    return answer, entries_of(answer.data["revisions"], releases, certbots)
+
+
+def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
+    if name in tuple(HistoryKind):
+        entry = last_change(entries, HistoryKind(name))
+    else:  # Both sides of a partition can make the same number, and the later one counts.
+        entry = next((entry for entry in reversed(entries) if entry.name == name), None)
+    if entry is None:
+        raise found.NO_SUCH_CHANGE.error(name=name)
+    return entry
+
+
+def _show_undone(entries: Sequence[ChangeEntry]) -> None:
+    if entries:
+        note(f"This undoes:\n{_table(entries)}")
+
+
+def _table(entries: Sequence[ChangeEntry]) -> str:
+    rows = []
+    for entry in entries:
+        marks = ["(rejected)"] * entry.is_rejected + ["(migration)"] * entry.has_migration
+        what = " ".join(marks + printable(entry.what).split())
+        rows.append((entry.name, local_clock(entry.at, "%Y-%m-%d %H:%M:%S"), printable(entry.by), what))
+    return table(_HEAD, rows)
