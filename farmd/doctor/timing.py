@@ -20,7 +20,7 @@ _UNITS = (("days", 86400), ("hours", 3600), ("minutes", 60))
 
 
 def ask(config: ClusterConfig) -> dict[str, TimingData | None]:
-    """Each member's record; None if it does not answer, or is of release 80bd2e1d."""
+    """Each member's record; None if it does not answer."""
 
     def record(name: str) -> TimingData | None:
         client = Client(config.api_socket, _API_TIMEOUT_S, None if name == config.me.name else name)

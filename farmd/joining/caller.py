@@ -41,7 +41,7 @@ class MeetingPoint(NamedTuple):
 
     port: int
     """The UDP port on which the cluster's servers hear each other."""
-    delivery: str | None
+    delivery: str
     members: tuple[Address, ...]
 
 
@@ -61,8 +61,6 @@ class RemoteServer(Client):
     def meet(self, secret: str) -> MeetingPoint:
         """What a new server must know before it asks to join. `secret` is that of its token."""
         said = self._call("GET", "/v1/join", "MeetingPoint").data
-        if "delivery" not in said:  # That is release 80bd2e1d, which goes on to refuse this server's version.
-            return MeetingPoint(int(said["port"]), None, (ip_address(self._address),))
         members = self.post("/v1/join/members", "MemberAddresses", {"secret": secret})["addresses"]
         return MeetingPoint(int(said["port"]), said["delivery"], tuple(map(ip_address, members)))
 

@@ -120,7 +120,7 @@ def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
 
 def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
     """The package for a server that has answered `server`. Raises Refused."""
-    kind, architecture = server.get("kind", Kind.DEB), server.get("architecture", "x86_64")  # Release 80bd2e1d.
+    kind, architecture = server["kind"], server["architecture"]
     if kind not in (Kind.DEB, Kind.RPM):
         step = package.WITH_PIPX if kind == Kind.WHEEL else "Upgrade it by hand"
         raise NODE_WITHOUT_PACKAGE.error(node=name, remedy=step)

@@ -51,9 +51,7 @@ class FolderStore:
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
         """See `RegisterStore`. The value is on the disk on return."""
         path = self._folder / name
-        with self._asking(), scoped(_open(self._folder / f"{name}.lock", os.O_CREAT)) as lock:
-            # Only for release 80bd2e1d, which swaps under an exclusive lock. Shared locks block nobody else.
-            fcntl.flock(lock, fcntl.LOCK_SH)
+        with self._asking():
             held, began_s = _stored(path), time.monotonic()
             if held != old:
                 return None

@@ -16,10 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import patch
 
+from farmd.base.files.durable import replace_file
 from farmd.registers import files
 from farmd.registers.files import FolderStore
 from farmd.registers.store import StoredValue, honours_conditions
-from tests.released.folder_store import PreviousFolderStore, add_one_by_one
+from tests.support.registers import add_one_by_one
 
 EXPORT = Path("/run/export")
 _NO_LEASE_S = 30
@@ -63,7 +64,7 @@ class Client:
                 ip link set eth0 up
                 mount -i -t nfs -o {options} 10.9.{n}.1:/ {self.folder}'
         """)
-        self.store, self.previous = FolderStore(self.folder), PreviousFolderStore(self.folder)
+        self.store = FolderStore(self.folder)
 
     def cable(self, state: str) -> None:
         sh(f"ip link set {self._cable} {state}")
@@ -99,20 +100,20 @@ def a_replaced_file_that_is_still_open_is_not_read(a: Client, b: Client) -> None
 
 
 def two_servers_lose_no_change(a: Client, b: Client) -> None:
-    for name, stores in {"race": (a.store, b.store), "mixed": (a.store, b.previous)}.items():
-        a.store.swap(name, StoredValue(), b"0")
-        with ThreadPoolExecutor(2) as both:
-            list(both.map(add_one_by_one, stores, [name] * 2, [40] * 2))
-        assert [store.read(name).data.split()[0] for store in stores] == [b"80", b"80"]
+    stores = (a.store, b.store)
+    a.store.swap("race", StoredValue(), b"0")
+    with ThreadPoolExecutor(2) as both:
+        list(both.map(add_one_by_one, stores, ["race"] * 2, [40] * 2))
+    assert [store.read("race").data.split()[0] for store in stores] == [b"80", b"80"]
 
 
 def a_dead_server_blocks_nobody(a: Client, b: Client) -> None:
-    """The previous release wrote the register, and its readers have got delegations."""
-    a.previous.swap("dead", StoredValue(), b"1")
+    """Other programs have read the register, and got delegations."""
+    replace_file(a.folder / "dead", b"1")
     deadline_s = time.monotonic() + 120
     while delegations("dead") < 2:
         assert time.monotonic() < deadline_s, "this server gives no delegations, so the case shows nothing"
-        a.previous.read("dead"), b.previous.read("dead")
+        (a.folder / "dead").read_bytes(), (b.folder / "dead").read_bytes()
         time.sleep(1)
     while time.monotonic() < deadline_s - 45:  # The server gives none for up to a minute after a recall.
         assert a.store.read("dead").data == b.store.read("dead").data == b"1"

@@ -207,7 +207,7 @@ class Drills(Controller):
 
     async def _standby_lacks(self, module: str, primary: str) -> str:
         """What the primary finds now that its standby lacks; "" if nothing."""
-        with suppress(FarmError):  # A primary of release 80bd2e1d does not check that.
+        with suppress(FarmError):
             said = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
             return next((f"{one['text']}. {one['next_step']}" for one in said.data["problems"]), "")
         return ""

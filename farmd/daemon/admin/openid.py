@@ -110,7 +110,7 @@ class OpenIdRoutes(Controller):
         return name
 
     async def _compare(self, known: Ownerships) -> Ownerships:
-        """Send the list to all nodes, and add theirs to it. A node of release 80bd2e1d has none."""
+        """Send the list to all nodes, and add theirs to it."""
         body = to_json(AccountsBody(owners.render(known)))
         for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
             if not isinstance(answer, FarmError):

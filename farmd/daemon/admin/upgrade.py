@@ -98,7 +98,7 @@ class PackageUpgrade(Controller):
     def _emit_end(self, record: OperationRecord) -> None:
         if end := record.end:
             self._emit("upgrade.ended", end["text"], {"outcome": end["outcome"]})
-        elif text := record.text.strip():  # It was killed, or release 80bd2e1d has started it.
+        elif text := record.text.strip():  # It was killed.
             self._emit("upgrade.ended", text.splitlines()[-1])
 
     async def _show(self, _: Request) -> Mapping[str, Any]:

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
 import socket
@@ -28,7 +27,7 @@ from farmd.registers.objects import sign
 from farmd.registers.opening import RenewingStore, open_store
 from farmd.registers.store import RegisterStore, StoredValue, honours_conditions, read_credentials
 from tests.raising import raises_variant
-from tests.released.folder_store import PreviousFolderStore, add_one_by_one
+from tests.support.registers import add_one_by_one
 
 
 class Emulator(BaseHTTPRequestHandler):
@@ -203,13 +202,13 @@ def test_credentials_are_read_from_a_file(tmp_path: Path) -> None:
 # ---- a shared folder; tests/kernels/test_nfs_store.py has it on NFS ----
 
 
-def test_servers_of_both_releases_lose_no_change_in_one_folder(tmp_path: Path) -> None:
-    stores = [FolderStore(tmp_path), FolderStore(tmp_path), FolderStore(tmp_path), PreviousFolderStore(tmp_path)]
+def test_servers_lose_no_change_in_one_folder(tmp_path: Path) -> None:
+    stores = [FolderStore(tmp_path) for _ in range(4)]
     with ThreadPoolExecutor(4) as crowd:
         list(crowd.map(lambda store: add_one_by_one(store, "n", 15), stores))
 
     assert [int(store.read("n").data.split()[0]) for store in stores] == [60] * 4
-    assert sorted(os.listdir(tmp_path)) == ["n", "n.lock"]
+    assert sorted(os.listdir(tmp_path)) == ["n"]
 
 
 def test_a_server_that_stops_before_its_rename_hinders_nobody_and_overwrites_nothing(
@@ -226,16 +225,6 @@ def test_a_server_that_stops_before_its_rename_hinders_nobody_and_overwrites_not
     monkeypatch.setattr(os, "rename", overtaken)
     assert late.swap("db", held, b"2 of the late") is None
     assert late.read("db").data == b"2 of the other"
-
-
-def test_the_previous_release_waits_for_a_swap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def rename(*paths: Path) -> None:
-        with (tmp_path / "db.lock").open("w") as lock, pytest.raises(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        os.replace(*paths)
-
-    monkeypatch.setattr(os, "rename", rename)
-    assert FolderStore(tmp_path).swap("db", StoredValue(), b"1")
 
 
 def test_a_register_that_an_nfs_client_is_replacing_is_not_taken_for_empty(

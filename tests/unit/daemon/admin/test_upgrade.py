@@ -199,7 +199,7 @@ class Server:
 
     def __init__(self, files: str, **about: str) -> None:
         self.files = files
-        self.about = about
+        self.about = {"kind": "deb", "architecture": "x86_64"} | about
         self.runs = False
         self.starts = False
         self.got = 0
