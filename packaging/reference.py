@@ -20,6 +20,7 @@ from pydantic.fields import FieldInfo
 
 from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build
+from farmd.cli.command_table import ALIASES
 from farmd.cli.errors import exit_code_table
 from farmd.config.farm import schema as farm_schema
 from farmd.config.farm.values import MAX_VOTERS
@@ -206,6 +207,12 @@ def _commands() -> Iterator[str]:
     yield _options(sorted(option for option in shared.items() if option not in root.options))
     for command in listed:
         yield from _command(command, shared)
+    yield "## Older spellings"
+    yield "These keep working, with their options, their JSON and their exit codes."
+    older: dict[str, list[str]] = {}
+    for spelling, alias in ALIASES.items():
+        older.setdefault(alias.shown, []).append(spelling)
+    yield _table(("Older", "Today"), ((_codes(spellings), f"`{shown}`") for shown, spellings in sorted(older.items())))
 
 
 def _command(command: Command, shared: dict[str, str]) -> Iterator[str]:
@@ -293,7 +300,7 @@ def _metrics() -> Iterator[str]:
     yield _table(("Metric", "Type", "Labels", "Meaning"), rows)
     yield "## The filter's reasons"
     yield (
-        "`farmctl counters` and `farm_filter_packets_total` count packets by these reasons. A *held* bucket has moved "
+        "`farmctl debug counters` and `farm_filter_packets_total` count packets by these reasons. A *held* bucket has moved "
         "away from this node, and a *fresh* one has just moved to it."
     )
     said = _WORDS["reasons"] | dict(re.findall(r'= "([\w-]+)"\n +"""(.+)"""', inspect.getsource(Reason)))

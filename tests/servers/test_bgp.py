@@ -34,7 +34,7 @@ def test_the_guide_announces_a_vip_outside_of_the_subnet(make_servers, package) 
         must(lab, "node1", r"sed -i 's/^\[farm\]$/&\nbgp = true/' /etc/farmd/farm.toml; farmctl apply")
         farm.wait("farmd misses bgpd", lambda: codes() == {"bgp-daemon-down"}, seconds=60)
         must(lab, "node1", r"sed -i -E 's/^(bgpd|bfdd)=no/\1=yes/' /etc/frr/daemons")
-        must(lab, "node1", recipe("how-to/bgp.md", "farmctl bgp frr").replace("192.0.2.1", str(GATEWAY)))
+        must(lab, "node1", recipe("how-to/bgp.md", "bgp frr").replace("192.0.2.1", str(GATEWAY)))
         farm.wait("the router has the route", lambda: routers.next_hops(FAR) == {"node1"}, seconds=60)
         exported = [{"vip": FAR, "announced": True, "exported": True}]
         farm.wait("farmd knows that", lambda: farm.status("node1")["bgp"] == exported and not codes())
