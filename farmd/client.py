@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         BusiestClients,
         CatalogueData,
         Counters,
+        DeploymentData,
         EventList,
         FarmStatus,
         ModuleData,
@@ -294,10 +295,22 @@ class Client:
         """The steps of a job after the first `after`. Waits up to a second for one."""
         return self._call("GET", f"/v1/sync/jobs/{quote(job, safe='')}?after={after}", "SyncJob", extra_s=1)
 
-    def steer_sync(self, job: str, command: str, node: str = "") -> Answer[SyncJob]:
-        """Tell a prepared `deploy` job to `switch` or `revert` a node, or to `commit` or `abort`."""
-        body = {"command": command, "node": node}
+    def steer_sync(self, job: str, command: str, node: str = "", cause: str = "") -> Answer[SyncJob]:
+        """Tell a prepared `deploy` job to `switch` or `revert` a node, to `commit`, or to `abort` for a `cause`."""
+        body = {"command": command, "node": node} | ({"cause": cause} if cause else {})
         return self._call("POST", f"/v1/sync/jobs/{quote(job, safe='')}", "SyncJob", body)
+
+    def begin_deployment(self, **wanted: Any) -> Answer[DeploymentData]:
+        """Begin a deployment that goes on without the caller. It takes the fields of `model.rolling.ReleaseOrder`."""
+        return self._call("POST", "/v1/deployments", "Deployment", wanted)
+
+    def deployment(self, deployment: str = "latest", after: int = 0) -> Answer[DeploymentData]:
+        """Return the steps of a deployment after the first `after`. Waits up to a second for one."""
+        return self._call("GET", f"/v1/deployments/{quote(deployment, safe='')}?after={after}", "Deployment", extra_s=1)
+
+    def cancel_deployment(self, deployment: str) -> Answer[Operation]:
+        """Undo a deployment that still runs."""
+        return self._call("POST", f"/v1/deployments/{quote(deployment, safe='')}/cancel", "Operation", {})
 
     def users(self) -> Answer[dict[str, Any]]:
         """Who may use the cluster from the network."""
@@ -336,9 +349,12 @@ class Client:
         body = {"within_ms": round(1000 * within_s), "modules": modules}
         return self._call("POST", "/v1/checks", "CheckOutcomes", body, extra_s=within_s + PROBE_S)
 
-    def begin_roll(self, roll: str, what: str, *, module: str = "", path: str = "") -> Answer[RollData]:
-        """Take this node's lease for a rolling operation on a module or a shared path. The caller makes up `roll`."""
-        return self._call("PUT", roll_path(roll), "Roll", {"what": what, "module": module, "path": path})
+    def begin_roll(
+        self, roll: str, what: str, *, module: str = "", path: str = "", paths: Sequence[str] = ()
+    ) -> Answer[RollData]:
+        """Take this node's lease for a rolling operation on a module or on shared paths. The caller makes up `roll`."""
+        body = {"what": what, "module": module, "path": path, **({"paths": list(paths)} if paths else {})}
+        return self._call("PUT", roll_path(roll), "Roll", body)
 
     def roll(self, roll: str) -> Answer[RollData]:
         """This node's part in a rolling operation."""

@@ -4,28 +4,41 @@
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import ExitStack
+from io import BufferedReader
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
 
+from farmd.base.terminal import printable
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
+from farmd.cli.output import note
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
+from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
-from farmd.model.rolling import DRAIN_S
-from farmd.operations import deploy as operation
-from farmd.operations.rolling import RollPace
+from farmd.model.rolling import CHECK_S, DRAIN_S, ReleaseOrder
+from farmd.operations import archive
+from farmd.operations.attach import attach as attach_to
+from farmd.operations.attach import begin
+from farmd.operations.deploy import find_target
 from farmd.operations.sync import sync
 
 
 @verb()
 def deploy(
     session: Session,
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The new files")],
+    directory: Annotated[
+        Path | None, typer.Argument(metavar="DIR", help="The new files, or - for a tar archive on stdin")
+    ] = None,
     to: Annotated[
         str | None, typer.Option("--to", metavar="PATH", help="What DIR replaces: a shared path, or a directory in one")
     ] = None,
+    owner: Annotated[
+        str, typer.Option("--owner", metavar="USER[:GROUP]", help="Give the files to this user", show_default=False)
+    ] = "",
     message: NoteOption = "",
     accept: Annotated[
         list[str] | None,
@@ -40,21 +53,57 @@ def deploy(
     ] = None,
     canary_time: Annotated[int, typer.Option("--canary-time", metavar="SECONDS", min=1, help="For this long")] = 60,
     within: WithinOption = DRAIN_S,
-    check_timeout: CheckTimeoutOption = 10,
+    check_timeout: CheckTimeoutOption = CHECK_S,
     force: LastNodeOption = False,
+    attach: Annotated[bool, typer.Option("--attach", help="Follow this node's latest deployment again")] = False,
 ) -> None:
     """Publish a directory node by node, and go back if a check fails.
 
-    Each node gives its clients to the others, switches, reloads, and gets them back when its checks pass. After a
-    failure or Ctrl-C all nodes have the old files again.
+    Each node gives its clients to the others, switches, restarts the services that run from the directory, and gets
+    its clients back when its checks pass. After a failure or Ctrl-C all nodes have the old files again. If farmctl is
+    killed or its connection drops, the deployment goes on.
     """
-    source = os.path.realpath(directory)
-    if not os.path.isdir(source):
-        raise DEPLOY_SOURCE_MISSING.error(source=directory)
-    target = operation.find_target(session, source, os.path.abspath(to) if to else None)
-    if dry_run:
-        session.follow(sync(session, "compare", [target.directory], source=source))
+    if attach == (directory is not None):
+        raise DEPLOY_USAGE.error()
+    if directory is None:
+        session.follow(attach_to(session))
         return
-    pace = RollPace(check_timeout, within, force)
-    trial = operation.Canary(canary, canary_time) if canary else None
-    session.follow(operation.deploy(session, source, target, pace, trial, note=message, accept=accept or ()))
+    target = os.path.abspath(to) if to else None
+    if is_unpacked := str(directory) == "-":
+        if target:  # A mistake shows before the upload.
+            find_target(session, "-", target)
+        source = _unpack()
+    elif not os.path.isdir(source := os.path.realpath(directory)):
+        raise DEPLOY_SOURCE_MISSING.error(source=directory)
+    with ExitStack() as unpacked:
+        if is_unpacked:
+            unpacked.callback(archive.remove_unpacked, source)
+        paths = [find_target(session, source, target)]
+        if dry_run:
+            session.follow(sync(session, "compare", paths, source=source, owner=owner))
+            return
+        order = ReleaseOrder(
+            paths=paths,
+            source=source,
+            owner=owner,
+            note=message,
+            accept=accept,
+            within_seconds=within,
+            check_timeout_seconds=check_timeout,
+            force=force,
+            canary_percent=canary or 0,
+            canary_seconds=canary_time,
+            is_unpacked=is_unpacked,
+        )
+        deployment = begin(session, order)
+        unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
+    session.follow(attach_to(session, deployment))
+
+
+def _unpack() -> str:
+    if sys.stdin is None or sys.stdin.isatty():
+        raise BAD_ARCHIVE.error(cause="none was piped into farmctl")
+    folder, name = archive.unpack(cast(BufferedReader, sys.stdin.buffer))
+    if name:
+        note(f"the release is the archive's folder {printable(name)}")
+    return str(folder)

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
@@ -15,8 +16,10 @@ from farmd.base.terminal import printable
 from farmd.cli.options import add_verb
 from farmd.cli.output import local_clock, table
 from farmd.cli.session import Session, verb
+from farmd.model.rolling import ReleaseOrder
 from farmd.model.sync import SharedPathData
 from farmd.operations import sync as operation
+from farmd.operations.attach import in_turn_if_needed
 
 PathsArgument = Annotated[
     list[str] | None, typer.Argument(metavar="[PATH]...", help="Only these shared paths", show_default=False)
@@ -50,15 +53,20 @@ def publish(
     scan: Annotated[
         bool, typer.Option("--scan", help="Look at every file, not only at those that inotify names")
     ] = False,
+    together: Annotated[bool, typer.Option("--together", help="Switch all nodes at once, with their clients")] = False,
 ) -> None:
     """Publish this node's files as the next version. `farmctl sync` alone does this, too.
 
-    Every node receives what has changed, and validates it. If one refuses, no node switches. Then all switch and
-    reload, and go back if that breaks a check. A node that is away gets no clients until it has caught up.
-    Ctrl-C does not stop a publication.
+    Every node receives what has changed, and validates it. If one refuses, no node switches. A change that a program
+    must load goes node by node, as with `farmctl deploy`. Any other reaches all nodes at once, and Ctrl-C does not
+    stop it. If it breaks a check, all nodes go back. A node that is away gets no clients until it has caught up.
     """
-    action = "compare" if dry_run else "publish"
-    session.follow(operation.sync(session, action, _named(paths), note=message, accept=accept, scan=scan))
+    if dry_run or together:
+        action = "compare" if dry_run else "publish"
+        session.follow(operation.sync(session, action, _named(paths), note=message, accept=accept, scan=scan))
+    else:
+        order = ReleaseOrder("publish", _named(paths), note=message, accept=accept)
+        session.follow(in_turn_if_needed(session, order, scan=scan))
 
 
 @verb(any_node=True, one_node=True)
@@ -123,14 +131,20 @@ def rollback(
     message: NoteOption = "",
     accept: LossOption = None,
 ) -> None:
-    """Publish the files of an earlier version as the next one.
+    """Deploy the files of an earlier version as the next one, node by node.
 
     Without VERSION it never goes to a version that farmd has rejected, and changes nothing right after such an undo.
     certbot's directory is left as it is, unless --path names it.
     """
-    session.follow(
-        operation.sync(session, "rollback", _named(paths), version=version or 0, note=message, accept=accept)
-    )
+    go_back(session, version or 0, paths or (), message, accept or ())
+
+
+def go_back(
+    session: Session, version: int = 0, paths: Sequence[str] = (), note: str = "", accept: Sequence[str] = ()
+) -> None:
+    """Deploy an earlier version, node by node and checked. Version 0 is the one before the newest."""
+    order = ReleaseOrder("rollback", _named(list(paths)), version=version, note=note, accept=list(accept))
+    session.follow(in_turn_if_needed(session, order))
 
 
 @verb(any_node=True)

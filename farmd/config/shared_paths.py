@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from farmd.config.mirror import exclusions
@@ -13,7 +13,19 @@ from farmd.config.positions import ValidationError
 SYNC_PORT = 4809
 """TCP port on which the nodes' sync agents call each other."""
 MAX_SHARED = 64
+RELEASE_TIMEOUT_S = 600.0
 _SYSTEM = ("/proc", "/sys", "/dev")
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseCommands:
+    """One `[[release]]` table: what a deployment runs for the application in the folder `path`."""
+
+    path: str
+    user: str
+    prepare: str = ""
+    migrate: str = ""
+    timeout_s: float = RELEASE_TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +45,8 @@ class SharedPath:
     """It is certbot's configuration directory."""
     nodes: tuple[str, ...] = ()
     """The two nodes of its module, in mode `mirror`. Empty: all nodes."""
+    releases: tuple[ReleaseCommands, ...] = ()
+    """Those of its module that lie in it."""
 
 
 def shared_errors(
@@ -56,6 +70,29 @@ def shared_errors(
             yield ValidationError(at, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
         else:
             known.append((place, "which is shared already"))
+
+
+def with_releases(shared: SharedPath, releases: Sequence[ReleaseCommands]) -> SharedPath:
+    """Return `shared` with those of `releases` that lie in it."""
+    return replace(shared, releases=tuple(release for release in releases if _lies_in(release, shared)))
+
+
+def release_errors(releases: Sequence[ReleaseCommands], shared: Sequence[SharedPath]) -> Iterator[ValidationError]:
+    """What is wrong with a module's `[[release]]` tables. A wrong path would skip a migration in silence."""
+    for i, release in enumerate(releases):
+        at = ("release", i, "path")
+        if not any(_lies_in(release, path) for path in shared):
+            paths = ", ".join(path.path for path in shared) or "none"
+            step = f"Name the folder that you deploy to. The module shares: {paths}."
+            yield ValidationError(at, f'"{release.path[:60]}" is in no shared path of this module', step)
+        elif release.path in (earlier.path for earlier in releases[:i]):
+            yield ValidationError(at, f"{release.path} has a table already", "Join the commands with `&&`.")
+        if not release.timeout_s:
+            yield ValidationError(("release", i, "timeout"), "is 0", 'Write a duration such as "10m".')
+
+
+def _lies_in(release: ReleaseCommands, shared: SharedPath) -> bool:
+    return Path(release.path).is_relative_to(shared.path) and ".." not in Path(release.path).parts
 
 
 def _is_system(place: Path) -> bool:

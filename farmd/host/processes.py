@@ -6,9 +6,10 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import NamedTuple
 
 from farmd.base.files.handles import scoped
@@ -18,6 +19,8 @@ _FRESH_S = 0.1
 _AGAIN_S = 5.0
 """`any_end` never returns if it got no descriptor, so `end_of` calls it again after this time."""
 _PF_EXITING = 0x4
+_TCP_LISTEN = "0A"
+_UNIX_LISTENS = "00010000"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +60,26 @@ def find(pid: int) -> ServerProcess | None:
     except (FileNotFoundError, ProcessLookupError, PermissionError):  # It has ended meanwhile, or is hidden.
         return None
     return None if stat.state in "ZX" else ServerProcess(pid, stat.name, command)
+
+
+def listens(pid: int) -> bool:
+    """Whether the process has a TCP or Unix socket that accepts connections."""
+    held = set()
+    with suppress(OSError):
+        for number in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(FileNotFoundError):
+                held.add(os.readlink(f"/proc/{pid}/fd/{number}"))
+    return any(f"socket:[{inode}]" in held for inode in _listening_inodes(pid))
+
+
+def _listening_inodes(pid: int) -> Iterator[str]:
+    for table in ("tcp", "tcp6"):
+        with suppress(OSError), open(f"/proc/{pid}/net/{table}") as file:
+            file.readline()
+            # The listeners come first, and the rest may be very long.
+            yield from (row[9] for row in takewhile(lambda row: row[3] == _TCP_LISTEN, map(str.split, file)))
+    with suppress(OSError), open(f"/proc/{pid}/net/unix", errors="replace") as file:
+        yield from (row[6] for row in map(str.split, file) if row[3:4] == [_UNIX_LISTENS])
 
 
 def state_of(pid: int) -> str:

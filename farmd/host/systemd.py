@@ -292,6 +292,18 @@ async def running(pattern: str = "*", state: str = "running") -> list[str]:
     return [line.split()[0].removesuffix(".service") for line in (await _systemctl(*words)).splitlines() if line]
 
 
+async def services(names: Sequence[str]) -> list[dict[str, str]]:
+    """Return these properties of each loaded service. Raises KernelError."""
+    found = []
+    for block in (await _systemctl("show", f"--property={','.join(names)}", "--", "*.service")).split("\n\n"):
+        values = dict.fromkeys(names, "")
+        for line in block.splitlines():
+            name, _, value = line.partition("=")
+            values[name] = f"{values[name]} {value}" if values.get(name) else value
+        found.append(values)
+    return found
+
+
 async def programs(unit: str) -> list[str]:
     """The programs that a unit starts, itself or by a shell. A variable in a path may be anything. Raises FarmError."""
     text = await properties(unit, "ExecStart")
@@ -303,7 +315,7 @@ def _programs(text: str) -> list[str]:
     return sorted(path for path in found if os.path.isfile(path) and os.access(path, os.X_OK))
 
 
-async def _last_words(invocation: str) -> str:
+async def last_words(invocation: str) -> str:
     """Why a service ended, as it said itself in its last run; "" if it said nothing of that kind."""
     written = await _written(invocation, 30)
     return next((line.strip()[:_MOST_CHARACTERS] for line in written.splitlines() if _NAMES_A_CAUSE.search(line)), "")
@@ -384,6 +396,12 @@ async def stop(unit: str, timeout_s: float) -> None:
     await _job("stop", unit, timeout_s)
 
 
+async def restart(unit: str) -> None:
+    """Stop and start a unit, also one that has failed too often. Raises FarmError."""
+    await _systemctl("reset-failed", "--", unit, checked=False)
+    await _job("restart", unit, None)
+
+
 async def begin_reload(units: Sequence[str]) -> bool:
     """Have units reloaded without waiting for that, and return whether systemd will. A stop under way goes on."""
     with suppress(FarmError):
@@ -404,8 +422,8 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
         await _systemctl(verb, "--", unit, timeout_s=timeout_s)
     except (KernelError, TimedOut) as error:
         state = await show(unit)
-        if verb == "start" and not state.runs:
-            words = await _last_words(state.invocation) if state.invocation else ""
+        if verb != "stop" and not state.runs:
+            words = await last_words(state.invocation) if state.invocation else ""
             raise UNIT_FAILED.error(unit=unit, cause=words or f"it {state.why_not_running}") from error
         raise
 

@@ -90,6 +90,18 @@ class StepData(TypedDict):
     node: str
     values: dict[str, object]
     outcome: str
+    kind: NotRequired[str]
+    """`progress`, `remark`, `warning` or `result`."""
+    answer: NotRequired[dict[str, object]]
+    """What `farmctl --json` prints for a result."""
+
+
+class DeploymentData(TypedDict):
+    """kind Deployment: some steps of a deployment that runs, or has ended."""
+
+    deployment: str
+    steps: list[StepData]
+    is_running: bool
 
 
 class MemberData(TypedDict):

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import NotRequired, TypedDict
 
@@ -14,6 +15,30 @@ START_S = 60
 """The same for an application to pass its checks after a restart."""
 PROBE_S = 30.0
 """`run_checks` waits this long for one probe, whatever the check's own timeout."""
+CHECK_S = 10
+"""How long a node's checks get to pass after it has loaded a release."""
+RELEASE_ACTIONS = ("deploy", "publish", "rollback")
+
+
+@dataclass(frozen=True, slots=True)
+class ReleaseOrder:
+    """New files for shared paths, node by node: the folder `source`, this node's edits, or an earlier `version`."""
+
+    action: str = "deploy"
+    paths: list[str] | None = None
+    """For `deploy`, the one directory that `source` replaces."""
+    source: str = ""
+    owner: str = ""
+    version: int = 0
+    note: str = ""
+    accept: list[str] | None = None
+    within_seconds: int = DRAIN_S
+    check_timeout_seconds: int = CHECK_S
+    force: bool = False
+    canary_percent: int = 0
+    canary_seconds: int = 60
+    is_unpacked: bool = False
+    """farmctl has unpacked `source` from an archive, and it is removed afterwards."""
 
 
 class CheckOutcome(TypedDict):
@@ -59,6 +84,7 @@ class RollGroup(TypedDict):
 class RollData(TypedDict):
     """kind Roll: the answering node's part in a rolling operation."""
 
+    stage: NotRequired[str]
     groups: list[RollGroup]
     modules: list[str]
     """Those whose checks must pass."""

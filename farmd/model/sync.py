@@ -65,12 +65,26 @@ class VersionData(TypedDict):
     """How many names it changed in each path. A directory that came or went counts once."""
     is_rejected: NotRequired[bool]
     """It broke a check, and farmd has undone it."""
+    has_migration: NotRequired[bool]
+    """A `migrate_command` ran for it. No rollback undoes that."""
+
+
+class RejectedData(TypedDict):
+    """A deployment that has failed, and so has not become a version."""
+
+    at: str
+    node: str
+    by: str
+    note: str
+    path: str
+    cause: str
 
 
 class SyncHistory(TypedDict):
     """The versions that one node remembers, newest first."""
 
     versions: list[VersionData]
+    rejected: NotRequired[list[RejectedData]]
 
 
 class SyncStep(TypedDict):

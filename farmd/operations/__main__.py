@@ -1,10 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.operations`: runs one operation for the console. farmd starts it, and may restart meanwhile."""
+"""`python -m farmd.operations`: runs one operation in a unit of its own. farmd starts it, and may restart meanwhile."""
 
 from __future__ import annotations
 
 import argparse
+import fcntl
+import json
+import os
+import signal
 import sys
+import threading
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,14 +18,17 @@ from pathlib import Path
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.base.phrases import paragraph
-from farmd.model.rolling import START_S
+from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.operations.clients import Clients
+from farmd.operations.deploy import carry_out
 from farmd.operations.members import remove_member
 from farmd.operations.module_roll import restart_in_turn
 from farmd.operations.progress import Progress, Steps, run
-from farmd.operations.record import as_line
+from farmd.operations.record import INTERRUPTED, as_line, cancel_file
 from farmd.operations.rolling import RollPace
 from farmd.operations.upgrade import upgrade_all
+
+_POLL_S = 0.1
 
 
 def main(words: Sequence[str]) -> int:
@@ -35,18 +44,39 @@ def main(words: Sequence[str]) -> int:
             file.write(as_line(progress))
 
     with suppress(OSError):
-        given.steps.write_text("")
+        # It stays open, and so locked, until the process ends.
+        fcntl.flock(os.open(given.steps, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX)
     try:
         run(_operation(given), record)
     except FarmError as error:
         text = paragraph(error.subject, error.cause, error.next_step)
         record(Progress("error", text, values=error_data(error), outcome="error", kind="remark"))
         return 1
+    except KeyboardInterrupt:
+        record(Progress(INTERRUPTED, "it was cancelled", outcome="error", kind="remark"))
+        return 1
     return 0
+
+
+def _interrupt_when(cancel: Path) -> None:
+    """Press Ctrl-C once, when this file exists."""
+
+    def watch() -> None:
+        while not cancel.exists():
+            time.sleep(_POLL_S)
+        signal.pthread_kill(main_thread, signal.SIGINT)
+
+    main_thread = threading.get_ident()
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    threading.Thread(target=watch, daemon=True).start()
 
 
 def _operation(given: argparse.Namespace) -> Steps[None]:
     cluster = Clients(given.socket)
+    if given.operation == "release":
+        os.environ["SUDO_USER"] = given.by  # The client names it to farmd, for the history.
+        _interrupt_when(cancel_file(given.steps))
+        return carry_out(cluster, ReleaseOrder(**json.loads(given.order)))
     if given.operation == "upgrade":
         return upgrade_all(cluster, given.files)
     if given.operation in ("restart", "stopstart"):
@@ -60,6 +90,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--steps", type=Path, required=True)
     operations = parser.add_subparsers(dest="operation", required=True)
     operations.add_parser("upgrade").add_argument("files", type=Path, nargs="+")
+    release = operations.add_parser("release")
+    release.add_argument("--by", required=True)
+    release.add_argument("order")
     remove = operations.add_parser("remove")
     remove.add_argument("--force", action="store_true")
     remove.add_argument("--alone", action="store_true")

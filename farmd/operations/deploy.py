@@ -1,22 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Publishes a folder node by node. Each node is checked before it has clients again, and a failure undoes it all."""
+"""Takes shared paths to other files node by node: to a new release, to this node's edits, or to an earlier version.
+
+Each node is checked before it has clients again, and a failure undoes it all.
+"""
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
 from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue.releases import EDIT_UNDONE
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED
-from farmd.model.rolling import CanaryData
+from farmd.model.rolling import CanaryData, ReleaseOrder
+from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, wait
+from farmd.operations.progress import Progress, Steps, uninterrupted, wait
 from farmd.operations.release import StagedRelease
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace, well_served
@@ -24,40 +27,22 @@ from farmd.operations.rolling import Roll, RollPace, well_served
 _RELOAD_S = 0.3
 """A reload command may only send a signal. A probe right after it would ask the old workers."""
 _JUDGE_S = 0.5
-_BACK_S = 5.0
-"""On the way back, requests and checks get no longer than this: other nodes may still serve a bad release."""
+_NOUNS = {"deploy": "deployment", "publish": "publication", "rollback": "rollback"}
 
 
-@dataclass(frozen=True, slots=True)
-class Canary:
-    """The first node gets `percent` of all clients for `seconds`."""
-
-    percent: int
-    seconds: float
-
-
-@dataclass(frozen=True, slots=True)
-class DeployTarget:
-    """The directory that is replaced, and the shared path that it is in, as the configuration writes that."""
-
-    directory: str
-    shared: str
-
-
-def find_target(cluster: Clients, source: str, target: str | None) -> DeployTarget:
+def find_target(cluster: Clients, source: str, target: str | None) -> str:
     """Return what `source` replaces. Without a `target` that is the only shared path, if `source` looks like it."""
     answer = cluster.client().sync()
-    shared = {one["directory"]: one["path"] for one in answer.data["paths"] if not one["is_certbots"]}
+    shared = [path["directory"] for path in answer.data["paths"] if not path["is_certbots"]]
     if not shared:
         raise NOTHING_IS_SHARED.error(me=answer.node)
     if target is None:
         target, *others = shared
         if others or not _resembles(source, target):
             raise found.DEPLOY_TARGET_NEEDED.error(source=source, known=shared)
-    for directory, path in shared.items():
-        if Path(target).is_relative_to(directory):
-            return DeployTarget(target, path)
-    raise found.DEPLOY_TARGET_UNSHARED.error(target=target, known=shared)
+    if not any(map(Path(target).is_relative_to, shared)):
+        raise found.DEPLOY_TARGET_UNSHARED.error(target=target, known=shared)
+    return target
 
 
 def _resembles(source: str, directory: str) -> bool:
@@ -69,36 +54,34 @@ def _resembles(source: str, directory: str) -> bool:
         return False
 
 
-def deploy(
-    cluster: Clients,
-    source: str,
-    target: DeployTarget,
-    pace: RollPace,
-    canary: Canary | None = None,
-    *,
-    note: str = "",
-    accept: Sequence[str] = (),
-) -> Steps[None]:
-    """Make the files of `source` the next version of `target`."""
-    # The release ends first, so a node that could not go back in its turn does so before it gets clients.
-    with (
-        Roll(cluster, f"deployment of {target.directory}", pace, path=target.shared) as roll,
-        StagedRelease(cluster, source, target.directory, note=note, accept=list(accept)) as release,
-    ):
-        roll.refuse_older()
-        if (yield from release.prepare()):
-            yield from _Rollout(roll, release, pace, canary).run()
+def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
+    """Make the files that `order` names the next version."""
+    pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
+    noun = _NOUNS[order.action]
+    wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
+    try:
+        with Roll(cluster, noun, pace) as roll:
+            roll.refuse_older()
+            # The release ends first, so a node that could not go back in its turn does so before it gets clients.
+            with StagedRelease(cluster, order.action, order.paths or (), roll=roll.leases.ident, **wanted) as release:
+                if (yield from release.prepare()):
+                    roll.what = f"{noun} of {listed(order.paths or release.paths)}"
+                    roll.leases.narrow(roll.what, release.paths)
+                    yield from _Rollout(roll, release, order).run()
+    finally:
+        if order.is_unpacked:
+            remove_unpacked(order.source)
 
 
 class _Rollout:
     """Switches the nodes to a release that all have staged."""
 
-    def __init__(self, roll: Roll, release: StagedRelease, pace: RollPace, canary: Canary | None) -> None:
+    def __init__(self, roll: Roll, release: StagedRelease, order: ReleaseOrder) -> None:
         self._roll = roll
         self._leases = roll.leases
         self._release = release
-        self._pace = pace
-        self._canary = canary
+        self._order = order
+        self._owes_canary = bool(order.canary_percent)
         self._switched: list[str] = []
         self._draining = ""
         self._out = ""
@@ -108,7 +91,9 @@ class _Rollout:
 
     def run(self) -> Steps[None]:
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
-        if self._canary is not None:
+        if self._order.action == "publish":  # The edit is on its disk already, where any reload would load it.
+            nodes.sort(key=lambda node: node == self._leases.me)
+        if self._owes_canary:
             serving = [node for node in nodes if well_served(self._leases.held[node])]
             if len(serving) < 2:
                 raise found.CANARY_ALONE.error()
@@ -116,38 +101,62 @@ class _Rollout:
             self._measure()  # It is refused where farmd sees no traffic.
         try:
             yield from self._roll.each(nodes, self._take_turn)
-        except (FarmError, KeyboardInterrupt):
-            yield from self._go_back()
+        except (FarmError, KeyboardInterrupt) as error:
+            with uninterrupted():
+                yield from self._go_back()
+            if (
+                self._order.action == "publish"
+                and isinstance(error, FarmError)
+                and found.ROLL_CHECK_FAILED.matches(error)
+            ):
+                raise EDIT_UNDONE.error(
+                    version=self._release.version, peer=error.values["node"], **error.values
+                ) from error
             raise
-        yield from self._release.commit()
+        with uninterrupted():
+            yield from self._release.commit()
 
     def _take_turn(self, node: str) -> Steps[None]:
         self._draining = node
-        yield from self._roll.take_out(node, is_harmless=self._is_proven)
+        yield from self._roll.take_out(
+            node, is_proven=self._is_proven, cuts=self._release.is_loaded or not self._is_proven
+        )
         self._draining = ""
         self._out = node
         self._switched.append(node)
         if not (yield from self._release.switch(node)):
             raise NodeGone
         yield Progress("switch", f"{node}: has switched to the release", node)
-        time.sleep(_RELOAD_S)
-        if checks := (yield from self._roll.check(node)):
-            yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
-        else:
-            yield Progress("unchecked", f"no check on {node} has looked at the release", node, kind="warning")
+        checks = yield from self._check(node)
         self._out = ""
-        if self._canary is not None:
-            yield from self._try(node, self._canary)
-            self._canary = None
+        if self._owes_canary:
+            yield from self._try(node)
+            self._owes_canary = False
         yield from self._roll.give_back(node)
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
+
+    def _check(self, node: str) -> Steps[int]:
+        """A new release must pass all checks. An edit or a rollback must only break none."""
+        failed_before = self._release.failing.get(node, set())
+        yield from self._roll.start_given_up(node, (module for module, _ in failed_before))
+        time.sleep(_RELOAD_S)
+        if "unhealthy" in (self._order.accept or ()) and self._order.action != "deploy":
+            with suppress(FarmError):
+                return (yield from self._roll.check(node))
+            return 0
+        excused = () if self._order.action == "deploy" else failed_before
+        if checks := (yield from self._roll.check(node, excused=excused)):
+            yield Progress("checked", f"{node}: has passed {counted(checks, 'check')}", node, {"count": checks})
+        else:
+            yield Progress("unchecked", f"no check on {node} has passed with the release", node, kind="warning")
+        return checks
 
     def _measure(self) -> None:
         for node in self._leases.held:
             with suppress(NodeGone):
                 self._leases.steer(node, "measure")
 
-    def _try(self, node: str, canary: Canary) -> Steps[None]:
+    def _try(self, node: str) -> Steps[None]:
         """Give the node a small share. Failed requests end the trial at once, and slow ones count at its end."""
 
         def judge() -> CanaryData:
@@ -160,10 +169,11 @@ class _Rollout:
                 yield from self._roll.check(node, 0)
             return False
 
+        percent, seconds = self._order.canary_percent, self._order.canary_seconds
         self._measure()
-        yield from self._roll.give_back(node, canary.percent)
-        yield Progress("canary", f"{node}: gets {canary.percent} % of the clients for {canary.seconds:g} s", node)
-        yield from wait(watch, canary.seconds, what=f"the canary {node}", every_s=_JUDGE_S, ignores=())
+        yield from self._roll.give_back(node, percent)
+        yield Progress("canary", f"{node}: gets {percent} % of the clients for {seconds} s", node)
+        yield from wait(watch, seconds, what=f"the canary {node}", every_s=_JUDGE_S, ignores=())
         verdict = judge()
         if cause := verdict["failure"] or verdict["slowness"]:
             raise found.CANARY_FAILED.error(node=node, cause=cause)
@@ -190,14 +200,24 @@ class _Rollout:
         for node in reversed(self._switched):
             try:
                 if node != self._out:
-                    yield from self._roll.take_out(node, is_harmless=True, drain_s=min(self._pace.drain_s, _BACK_S))
-                if (yield from self._release.revert(node)):
-                    yield Progress("revert", f"{node}: has its old files again", node)
+                    yield from self._roll.take_out(node, is_proven=True, cuts=self._release.is_loaded)
+                if (yield from self._revert(node)):
                     time.sleep(_RELOAD_S)
-                    yield from self._roll.check(node, min(self._pace.check_s, _BACK_S))
+                    yield from self._roll.recover(node, self._release.failing.get(node, ()))
                     yield from self._roll.give_back(node)
             except NodeGone:
                 continue  # It reverts by itself.
             except FarmError as error:
                 yield Progress("back", f"on the way back, {error.subject}: {error.cause}", node, kind="warning")
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
+
+    def _revert(self, node: str) -> Steps[bool]:
+        """Returns False if the node is gone. A reload may fail because the release has stopped its program."""
+        try:
+            if not (yield from self._release.revert(node)):
+                return False
+        except FarmError as error:
+            yield Progress("back", f"on the way back, {error.subject}: {error.cause}", node, kind="warning")
+        else:
+            yield Progress("revert", f"{node}: has its old files again", node)
+        return True

@@ -1,27 +1,52 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files in which an operation that runs for the console leaves its progress.
+"""The files in which an operation that runs in a unit of its own leaves its progress.
 
-The output has the lines for people, and any traceback. The steps lie beside it, as one JSON object a line. A farmd of
-release 80bd2e1d writes and reads only the output.
+The output has the lines for people, and any traceback. The steps lie beside it, as one JSON object a line. The
+operation holds a lock on them for as long as it lives.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, cast
 
 from farmd.operations.progress import Progress
 
 if TYPE_CHECKING:
     from farmd.model.answers import StepData
 
+INTERRUPTED = "interrupted"
+"""The last step of an operation that was cancelled."""
+
+
+def command_words(socket: Path, output: Path, words: Sequence[str]) -> list[str]:
+    """Return the arguments of `python -m farmd.operations` for the operation that `words` name."""
+    return ["--socket", str(socket), "--steps", str(steps_file(output)), *words]
+
 
 def steps_file(output: Path) -> Path:
     """Where the steps of the operation with this output are."""
     return output.with_suffix(".steps")
+
+
+def cancel_file(output: Path) -> Path:
+    """The file that cancels the operation with this output or these steps, once it exists."""
+    return output.with_suffix(".cancel")
+
+
+def is_written(output: Path) -> bool:
+    """Whether the operation with this output has begun, and still lives."""
+    try:
+        with steps_file(output).open() as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
 
 
 def as_line(progress: Progress) -> str:
@@ -32,8 +57,18 @@ def as_line(progress: Progress) -> str:
         "node": progress.node,
         "values": dict(progress.values),
         "outcome": progress.outcome,
+        "kind": progress.kind,
     }
+    if progress.answer is not None:
+        step["answer"] = dict(progress.answer)
     return json.dumps(step) + "\n"
+
+
+def as_progress(step: StepData) -> Progress:
+    """Return what `as_line` has written."""
+    kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
+    text = step["text"].removeprefix(Progress("", "", kind=kind).line)
+    return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +86,12 @@ class OperationRecord:
             for line in _text_of(steps_file(output)).splitlines():
                 steps.append(json.loads(line))
         text = _text_of(output)  # It is written first, so it is read last.
-        # A step that the output lacks is from an earlier run: release 80bd2e1d has started this one.
+        # A step that the output lacks is from an earlier run: this one has not begun to write yet.
         return cls(text, steps if all(one["text"] in text for one in steps) else [])
 
     @property
     def end(self) -> StepData | None:
-        """The step with the outcome. None if the operation still runs, was killed, or is of release 80bd2e1d."""
+        """The step with the outcome. None if the operation still runs, or was killed."""
         return next((one for one in reversed(self.steps) if one["outcome"]), None)
 
 

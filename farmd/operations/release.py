@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Steers the sync agent's job for a deployment. `deploy` decides when each node switches."""
+"""Steers a job of the sync agent from node to node. `deploy` decides when each node switches."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from farmd.base.errors import FarmError, error_from
 from farmd.operations.clients import Clients
@@ -20,31 +20,33 @@ _AGAIN_S = 0.2
 
 
 class StagedRelease:
-    """The folder `source`, staged for `target` on all nodes. If its block ends before `commit`, all nodes go back."""
+    """New versions of shared paths, staged on all nodes. If its block ends before `commit`, all nodes go back."""
 
-    def __init__(
-        self, cluster: Clients, source: str, target: str, *, note: str = "", accept: Sequence[str] | None = None
-    ) -> None:
+    def __init__(self, cluster: Clients, action: str, paths: Sequence[str], **wanted: Any) -> None:
+        """The arguments are those of `Client.begin_sync`."""
         self._cluster = cluster
-        self._wanted = {"source": str(source), "note": note, "accept": list(accept or ())}
+        self._begin = partial(FollowedJob, cluster, action, paths, **wanted)
         self._ended = threading.Event()
-        self.path = str(target)
-        """After `prepare`, the shared path."""
+        self.paths: list[str] = []
+        """This and the rest are known after `prepare`."""
         self.nodes: list[str] = []
         self.version = 0
+        self.failing: dict[str, set[tuple[str, str]]] = {}
+        """By node, the modules and checks that failed before any switch."""
+        self.is_loaded = False
+        """A switch reloads or restarts something."""
 
     def __enter__(self) -> Self:
-        self._job = FollowedJob(self._cluster, "deploy", [self.path], **self._wanted)
+        self._job = self._begin()
         threading.Thread(target=self._keep_alive, daemon=True).start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         self._ended.set()
         if not self._job.is_over:
             with suppress(FarmError):  # Without us, the job ends by itself.
-                self._send("abort")
-                if self.nodes:
-                    run(self._job.follow())
+                self._send("abort", cause=f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "")
+                run(self._job.follow())
 
     def _keep_alive(self) -> None:
         while not self._ended.wait(_ALIVE_S):
@@ -53,17 +55,21 @@ class StagedRelease:
 
     def prepare(self) -> Steps[bool]:
         """Wait until all nodes have staged and validated it. Returns False if it changes nothing."""
-        step = yield from self._job.follow(lambda one: one["step"] == "prepared")
+        step = yield from self._job.follow(lambda step: step["step"] == "prepared")
         if step is None:
             yield self._job.result()
-        else:
-            self.path = step["values"]["path"]
-            self.nodes = step["values"]["nodes"]
-            self.version = step["values"]["version"]
-        return step is not None
+            return False
+        values = step["values"]
+        self.paths = values["paths"]
+        self.nodes = values["nodes"]
+        self.version = values["version"]
+        self.is_loaded = values["is_loaded"]
+        for node, checks in values["failing"].items():
+            self.failing[node] = {(module, check) for module, check in checks}
+        return True
 
     def switch(self, node: str) -> Steps[bool]:
-        """Switch and reload one node. Returns False if it has left the cluster."""
+        """Switch one node, and let its programs load the files. Returns False if it has left the cluster."""
         return self._steer("switch", node)
 
     def revert(self, node: str) -> Steps[bool]:
@@ -78,11 +84,13 @@ class StagedRelease:
 
     def _steer(self, command: str, node: str) -> Steps[bool]:
         self._send(command, node)
-        step = yield from self._job.follow(lambda one: (one["node"], one["values"].get("command")) == (node, command))
+        step = yield from self._job.follow(
+            lambda step: (step["step"], step["node"], step["values"].get("command")) == ("steered", node, command)
+        )
         if step is not None and "failure" in step["values"]:
             raise error_from(step["values"]["failure"])
         return step is not None and not step["values"]["is_gone"]
 
-    def _send(self, command: str, node: str = "") -> None:
-        call = partial(self._cluster.client().steer_sync, self._job.name, command, node)
+    def _send(self, command: str, node: str = "", cause: str = "") -> None:
+        call = partial(self._cluster.client().steer_sync, self._job.name, command, node, cause)
         retry(call, _RESTART_S, is_restarting, _AGAIN_S)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import secrets
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -37,10 +37,12 @@ class NodeGone(Exception):
 class RollLeases:
     """Takes, renews and ends the leases of one operation."""
 
-    def __init__(self, cluster: Clients) -> None:
+    def __init__(self, cluster: Clients, inherits: str = "") -> None:
+        """`inherits` names a dead operation, of which only this node's lease is taken over."""
         self._cluster = cluster.on(None)
         self._ended: dict[str, threading.Event] = {}
-        self.ident = secrets.token_hex(8)
+        self._is_inherited = bool(inherits)
+        self.ident = inherits or secrets.token_hex(8)
         self.me = ""
         self.held: dict[str, RollData] = {}
         """How each node stood at the start."""
@@ -48,24 +50,32 @@ class RollLeases:
         self.older: list[str] = []
         """The nodes whose release knows no such leases."""
 
-    def take(self, what: str, module: str, path: str) -> None:
-        """Take the leases in the order of the names, so that of two operations one gets them all."""
+    def take(self, what: str, **subject: Any) -> None:
+        """Take the leases in the order of the names, so that of two operations one gets them all.
+
+        `subject` is what `Client.begin_roll` takes.
+        """
         status = self._cluster.client().status()
         self.me = status.node
         present = _present(status.data)
-        for node in sorted(one["name"] for one in status.data["members"] if one["role"] == Role.NODE):
+        nodes = sorted(member["name"] for member in status.data["members"] if member["role"] == Role.NODE)
+        for node in [self.me] if self._is_inherited else nodes:
             try:
                 if node not in present:
                     raise NodeGone
                 self._ended[node] = threading.Event()  # Before the call, which Ctrl-C may cut short.
-                self.held[node] = self.ask(
-                    node, lambda it: it.begin_roll(self.ident, what, module=module, path=path)
-                ).data
+                self.held[node] = self.ask(node, lambda it: it.begin_roll(self.ident, what, **subject)).data
                 threading.Thread(target=self._renew, args=(node,), daemon=True).start()
             except NodeGone:
                 self.away.append(node)
             except NotFound:
                 self.older.append(node)
+
+    def narrow(self, what: str, paths: Sequence[str]) -> None:
+        """Tell the nodes which shared paths the operation has turned out to change."""
+        for node in self.held:
+            with suppress(NodeGone):
+                self.held[node] = self.ask(node, lambda it: it.begin_roll(self.ident, what, paths=paths)).data
 
     def end(self) -> None:
         """Give all leases back. Those of nodes that do not answer lapse."""

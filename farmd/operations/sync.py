@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import error_from
-from farmd.base.phrases import counted, in_bytes
+from farmd.base.phrases import counted, in_bytes, listed
+from farmd.base.terminal import printable
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry
@@ -100,6 +101,18 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{path} goes back to version {values['version']}", "result"
         case "was-rejected":
             yield f"version {values['version']} of {path} has broken a check before, and is not checked now", "warning"
+        case "migrated":
+            versions = listed([str(version) for version in values["versions"]])
+            yield f"a migration ran for version {versions} of {path}, and a rollback does not undo that", "warning"
+        case "command":
+            yield f"{node}: runs {values['key']} as {values['user']}: {printable(values['command'])}", "progress"
+        case "output":
+            yield f"{node}:   {values['line']}", "progress"
+        case "restarting":
+            yield f"{node}: restarts {listed(values['units'])}", "progress"
+        case "old-code":
+            old = f"{listed(values['units'])} runs from {path}, and keeps its old code until it is restarted"
+            yield f"{node}: {old}", "warning"
         case "undone-already":
             undone = f"the last publication of {path} broke a check, and version {values['version']} has undone it"
             yield f"{undone}. To go further back, name a version that `farmctl sync history` shows", "remark"

@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -32,7 +32,7 @@ from farmd.base.waiting import is_set_within
 from farmd.client import Client
 from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
 from farmd.model.rolling import CheckOutcome
-from farmd.model.sync import SyncJob, VersionData
+from farmd.model.sync import RejectedData, SyncJob, VersionData
 from farmd.sync import agent_calls as calls
 from farmd.sync.deployment import ReleaseJob
 from farmd.sync.gate import SyncStatus
@@ -41,6 +41,7 @@ from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
 from farmd.sync.serving import serve
 from farmd.sync.settings import SyncSettings
+from farmd.sync.turns import SteeredTurns
 from farmd.sync.upkeep import SyncUpkeep
 from farmd.sync.versions import Version, rejected_in
 
@@ -55,9 +56,10 @@ class SyncAgent:
         self._settings, self._loop = settings, loop
         self._server = LineServer(Path(settings.socket), self._answer)
         self._node = SyncNode(settings, self._emit, self._run_checks)
+        self._node.go_back_alone = self._go_back_alone
         self._upkeep = SyncUpkeep(self._node, partial(self._publish, {"type": ""}))
         self._jobs: dict[str, SyncJob] = {}
-        self._releases: dict[str, ReleaseJob] = {}
+        self._turns: dict[str, SteeredTurns] = {}
         self._progress = asyncio.Event()
         self._stop = asyncio.Event()
 
@@ -82,6 +84,12 @@ class SyncAgent:
             return Client(Path(self._settings.api_socket)).run_checks(within_s).data["checks"]
         return []
 
+    def _go_back_alone(self, roll: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
+        from farmd.operations.clients import Clients  # Seldom needed, and this process stays small.
+        from farmd.operations.orphan import go_back_alone
+
+        go_back_alone(Clients(Path(self._settings.api_socket)), roll, paths, revert)
+
     def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
         self._publish({"type": kind, "text": text, "data": dict(data)})
 
@@ -99,11 +107,11 @@ class SyncAgent:
             case calls.GetSyncJob():
                 return self._job(call.job, call.after)
             case calls.SteerSyncJob():
-                if release := self._releases.get(call.job):
-                    release.commands.put((call.command, call.node))
+                if turns := self._turns.get(call.job):
+                    turns.commands.put((call.command, call.cause if call.command == "abort" else call.node))
                 return {**self._known(call.job), "steps": []}
             case calls.GetSyncHistory():
-                return call.reply({"versions": self._history()})
+                return call.reply({"versions": self._history(), "rejected": self._rejected()})
             case calls.EndSyncAgent() if (
                 self._node.work in (SyncWork.NOTHING, SyncWork.LOOKING) and not self._runs_job()
             ):
@@ -137,12 +145,13 @@ class SyncAgent:
 
         if verb == "deploy" or (verb == "compare" and request.source):
             release = ReleaseJob(self._node, request, on_step)
-            self._releases[job["job"]] = release
+            self._turns[job["job"]] = release.turns
             work = release.deploy if verb == "deploy" else release.compare
         else:
-            one = Publication(self._node, request, on_step)
-            verbs = {"publish": one.publish, "compare": one.compare, "discard": one.discard}
-            work = one.roll_back if verb == "rollback" else verbs[verb]
+            publication = Publication(self._node, request, on_step)
+            self._turns[job["job"]] = publication.turns
+            verbs = {"publish": publication.publish, "compare": publication.compare, "discard": publication.discard}
+            work = publication.roll_back if verb == "rollback" else verbs[verb]
 
         def run() -> None:
             try:
@@ -153,7 +162,7 @@ class SyncAgent:
                 log(self._settings.me, "sync.failed", traceback.format_exc())
                 failure = SYNC_FAILED.error(path="sync", me=self._settings.me, cause=repr(error))
                 job["failure"] = dict(error_data(failure))
-            self._releases.pop(job["job"], None)
+            self._turns.pop(job["job"], None)
             self._upkeep.wake()
             self._upkeep.survey()
             job["is_over"] = True
@@ -174,8 +183,8 @@ class SyncAgent:
     async def _job(self, name: str, after: int) -> Message:
         """Waits for a moment if there are no more than `after` steps yet."""
         job = self._known(name)
-        if release := self._releases.get(name):
-            release.asked_s = time.monotonic()
+        if turns := self._turns.get(name):
+            turns.asked_s = time.monotonic()
         if len(job["steps"]) <= after and not job["is_over"]:
             self._progress.clear()
             await is_set_within(self._progress, _WAIT_S)
@@ -184,9 +193,11 @@ class SyncAgent:
     def _history(self) -> list[VersionData]:
         found: dict[Version, dict[str, int]] = {}
         rejected: set[int] = set()
+        migrated: set[Version] = set()
         for path in self._node.trees:
             history = self._node.ledger[path].history
             rejected.update(rejected_in(history))
+            migrated.update(version for version in history if version.has_migration)
             for one in history:
                 found.setdefault(one, {})[path] = one.changes
         return [
@@ -198,9 +209,23 @@ class SyncAgent:
                 note=one.note,
                 paths=found[one],
                 is_rejected=one.at_ns in rejected,
+                has_migration=one in migrated,
             )
             for one in sorted(found, reverse=True)
         ]
+
+    def _rejected(self) -> list[RejectedData]:
+        found = []
+        for path in self._node.trees:
+            for failed in self._node.ledger[path].failed:
+                version = failed.version
+                at = utc_of_s(version.at_ns / 1e9, "seconds")
+                found.append(
+                    RejectedData(
+                        at=at, node=version.node, by=version.by, note=version.note, path=path, cause=failed.cause
+                    )
+                )
+        return sorted(found, key=lambda rejected: rejected["at"], reverse=True)
 
 
 async def _run(settings: SyncSettings) -> None:

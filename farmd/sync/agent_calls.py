@@ -30,6 +30,12 @@ class SyncRequest:
     """Where a rollback leads; 0: to the version before the newest."""
     source: Annotated[str, SPARSE] = ""
     """The folder that a deployment publishes. Its one path may then lie below a shared path."""
+    owner: Annotated[str, SPARSE] = ""
+    """USER or USER:GROUP, to whom a deployment gives its files."""
+    roll: Annotated[str, SPARSE] = ""
+    """The rolling operation that steers the job from node to node."""
+    prefers_turns: Annotated[bool, SPARSE] = False
+    """Only report the step `needs-turns`, if a rolling operation would serve clients better."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):
@@ -63,6 +69,8 @@ class SteerSyncJob(SyncAgentCall[SyncJob], name="steer"):
     job: str
     command: str
     node: str
+    cause: Annotated[str, SPARSE] = ""
+    """Of an `abort`."""
 
 
 class GetSyncHistory(SyncAgentCall[SyncHistory], name="history"):

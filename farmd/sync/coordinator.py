@@ -21,6 +21,7 @@ from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
 from farmd.compat import sync_peers
 from farmd.findings.catalogue.sync import (
+    DEPLOY_IN_UPGRADE,
     SYNC_BUSY,
     SYNC_FAILED,
     SYNC_INCOMPLETE,
@@ -30,6 +31,9 @@ from farmd.findings.catalogue.sync import (
 )
 from farmd.sync import peer_calls as calls
 from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.changes import Changes, significant
+from farmd.sync.check_results import ResultsByNode
+from farmd.sync.loading import changed_releases
 from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.sandbox import in_thread
@@ -89,12 +93,32 @@ class CommitCoordinator:
 
     def holders(self) -> list[str]:
         """Return the nodes that take part, and have the files of an offered path."""
-        others = (name for name, answer in self._answers.items() if answer.versions.held.keys() & self.offers.keys())
-        return sorted([self._node.me, *others])
+        return sorted([self._node.me, *filter(self.paths_of, self._answers)])
 
     def outdated(self) -> list[str]:
         """Return the holders that run release f4aa1ade."""
         return [name for name in self.holders() if name in self._answers and not self._answers[name].has_packs]
+
+    def without_turns(self) -> list[str]:
+        """Return the nodes whose release is too old to switch in turn."""
+        witnesses = self._node.settings.witnesses
+        return sorted(name for name, answer in self._answers.items() if not (answer.has_turns or name in witnesses))
+
+    def refuse_older(self) -> None:
+        """Raise Refused unless all nodes can switch in turn."""
+        if older := self.without_turns():
+            raise DEPLOY_IN_UPGRADE.error(nodes=older)
+
+    def paths_of(self, name: str) -> set[str]:
+        """Return the offered paths that a node has, if it still takes part."""
+        if name == self._node.me:
+            return set(self.offers)
+        return self._answers[name].versions.held.keys() & self.offers.keys() if name in self._answers else set()
+
+    def hang_up(self) -> None:
+        """End all connections, as if this node had died."""
+        for channel in self._channels.values():
+            channel.cut()
 
     def drop_gone(self) -> None:
         """Go on without the nodes that have left the view. One that still runs undoes its part."""
@@ -156,6 +180,11 @@ class CommitCoordinator:
         rejected = rejected_in(record.history)
         return replace(self._node.pending, parent_ns=record.version.at_ns, changes=change_count, rejected_ns=rejected)
 
+    def next_release(self, tree: SharedTree, changes: Changes) -> Version:
+        """Return the version for new files that go from node to node, and so can have a migration."""
+        migrates = any(release.migrate for release in changed_releases(tree.config, significant(changes)))
+        return replace(self.next_version(tree, len(changes)), has_migration=migrates)
+
     def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
         """Add a path, which `transaction` has taken already."""
         self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
@@ -179,8 +208,9 @@ class CommitCoordinator:
                 del self._answers[name]
                 self._on_step("skipped", name, {"is_gone": False})
         overwrites = "overwrite" in self._request.accept
+        self.transaction.roll = self._request.roll
         own = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
-        self.ask([node.me, *self._answers], calls.PrepareVersions(self.offers, overwrites), own)
+        self.ask([node.me, *self._answers], calls.PrepareVersions(self.offers, overwrites, self._request.roll), own)
         return True
 
     def commit(self) -> FarmError | None:
@@ -228,6 +258,11 @@ class CommitCoordinator:
         """Call these nodes at once; this node does `own`. Returns the answers of those that still take part."""
         work: dict[str, Callable[[], _T]] = {self._node.me: own} if self._node.me in names else {}
         return self._gather(work | {name: partial(self._ask, name, call) for name in names if name in self._answers})
+
+    def run_checks(self, within_s: float = 0) -> ResultsByNode:
+        """Run the modules' checks on the holders, and repeat the failing ones for at most `within_s`."""
+        names = [name for name in self.holders() if name not in self.outdated()]
+        return self.ask(names, calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
 
     def _ask(self, name: str, call: calls.SyncPeerCall[_T]) -> _T:
         return self._channels[name].ask(call, on_step=lambda one: self._on_step(one.step, name, one.values))

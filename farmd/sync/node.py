@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.clock import boot_id, utc_text
-from farmd.base.errors import reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.compat import sync_store
 from farmd.config.shared_paths import SharedPath
 from farmd.findings.catalogue.sync import NOT_SHARED, SYNC_BUSY, SYNC_FAILED
@@ -25,8 +25,8 @@ from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, in
 from farmd.sync.comparing import compare
 from farmd.sync.extracting import TreeExtractor
 from farmd.sync.live import LiveDirectory
+from farmd.sync.loading import NOTHING_PENDING, load
 from farmd.sync.manifest import Manifest
-from farmd.sync.sandbox import run_command
 from farmd.sync.settings import SyncSettings
 from farmd.sync.stage import VersionStage
 from farmd.sync.store import PathStore, VersionLedger
@@ -37,6 +37,11 @@ _RECENT_COPIES = 4
 """So many of a path's folders in `kept` may be from the last switch. What they have is not set aside again."""
 _VIEW_S = 3.0
 """farmd sends the view each second. An older one may be wrong."""
+
+
+GoBackAlone = Callable[[str, Sequence[str], Callable[[], None] | None], object]
+"""Ends this node's part in a rolling operation that has died. It gets the operation's id, its paths, and what reverts
+them if this node has switched."""
 
 
 class SyncWork(StrEnum):
@@ -96,6 +101,7 @@ class SyncNode:
         self.me = settings.me
         self.emit = emit
         self.run_checks = run_checks
+        self.go_back_alone: GoBackAlone = lambda _, __, revert: revert and revert()
         folder = Path(settings.folder)
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self.ledger = VersionLedger(folder)
@@ -263,12 +269,21 @@ class SyncNode:
         self._has_ended = True  # The other threads run on for a moment.
         self.ledger.update({path: {"boot": ""} for path in ours}, must=False)
 
-    def reload(self, tree: SharedTree) -> str:
-        """Run the path's reload command. Returns how it has failed, or ""."""
-        tree.cause = run_command(tree.config.reload, tree.live.place) if tree.config.reload else ""
+    def reload(
+        self, tree: SharedTree, report: Callable[..., None] = lambda *_, **__: None, *, migrates: bool = False
+    ) -> FarmError | None:
+        """Make programs use the path's files. Returns how that has failed."""
+        pending = self.ledger[tree.path].pending
+        failure = None
+        try:
+            load(tree.config, tree.live.place, pending, self.me, report, migrates=migrates)
+        except FarmError as error:
+            failure = error
+        tree.cause = str(failure.values.get("cause", failure.cause)) if failure else ""
         if not tree.is_tentative:
-            self.ledger.update({tree.path: {"owes_reload": bool(tree.cause), "unswitched": {}}}, must=False)
-        return tree.cause
+            owed = {"owes_reload": bool(failure), "pending": pending if failure else NOTHING_PENDING}
+            self.ledger.update({tree.path: {**owed, "unswitched": {}}}, must=False)
+        return failure
 
     def keep(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
         """Copy these names from `root` to a new folder, durably. Returns that; None if none of them exists."""

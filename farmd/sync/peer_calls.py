@@ -26,6 +26,8 @@ class LockAnswer:
     versions: PeerVersions
     is_ready: bool
     has_packs: Annotated[bool, SPARSE] = False
+    has_turns: Annotated[bool, SPARSE] = False
+    """It restarts services in its turn, and goes back in a turn of its own. Release 8c51dd8b does not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,14 +103,24 @@ class PrepareVersions(SyncPeerCall[None], name="prepare"):
 
     offers: Mapping[str, NewVersion]
     may_overwrite: bool
+    roll: Annotated[str, SPARSE] = ""
 
 
 class SwitchTentatively(SyncPeerCall[None], name="switch"):
     """Switch to the prepared versions. A connection that ends before the commit undoes that, too."""
 
+    migrates: Annotated[Sequence[str], SPARSE] = ()
+    """The paths whose migrations this node runs."""
+
 
 class RevertSwitch(SyncPeerCall[None], name="revert"):
     """Undo `SwitchTentatively` now."""
+
+
+class AbortVersions(SyncPeerCall[None], name="abort"):
+    """Give the prepared versions up, and go back at once if need be. A `cause` goes into the history."""
+
+    cause: str
 
 
 class CommitVersions(SyncPeerCall[None], name="commit"):

@@ -6,7 +6,6 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 from farmd.base.errors import FarmError
@@ -21,12 +20,13 @@ from farmd.findings.catalogue.sync import (
 from farmd.model.rolling import CheckOutcome
 from farmd.sync import trees
 from farmd.sync.agent_calls import SyncRequest
-from farmd.sync.changes import ChangeKind, Changes, first_of
+from farmd.sync.changes import ChangeKind, Changes, first_of, significant
 from farmd.sync.check_results import ResultsByNode, fails_only_on, newly_failing
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
+from farmd.sync.loading import pending_load
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
-from farmd.sync.peer_calls import RunChecks
 from farmd.sync.transaction import ReportStep
+from farmd.sync.turns import SteeredTurns
 from farmd.sync.versions import Version, rejected_in, version_at, version_before
 
 _SHOWN = 1000
@@ -45,24 +45,33 @@ class Publication:
         self._on_step = on_step
         self._trees = node.chosen(request.paths)
         self._all = CommitCoordinator(node, self._trees, request, on_step)
+        self.turns = SteeredTurns(on_step)
+        """For a request with a `roll`."""
 
     def compare(self) -> None:
         """Only report what `publish` would publish."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S):
             for tree in self._trees:
-                self._changes_of(tree)
+                self._report_changes(tree, self._changes_of(tree))
 
     def publish(self) -> None:
         """Make this node's directories the next version, and roll that back if it breaks a check."""
         me = self._node.me
         with self._all.locked():
-            self._snapshot()
+            changed = self._changed_paths()
+            if self._request.prefers_turns and self._needs_turns(changed):
+                self._all.report("needs-turns")
+                return
+            self._snapshot(changed)
             if not self._all.prepare():
                 return
             guarded = self._guarded()
-            before = self._run_checks() if guarded else {}
+            before = self._all.run_checks() if guarded else {}
             if failing := fails_only_on(me, before):
                 raise SYNC_SOURCE_UNHEALTHY.error(me=me, accept="unhealthy", **_words(failing))
+            if self._request.roll:
+                self.turns.follow(self._all, before)
+                return
             failure = self._all.commit()
             if not (broken := self._broken(guarded, before)):
                 self._all.conclude(failure)
@@ -75,9 +84,16 @@ class Publication:
         with self._all.locked():
             if rejected and any(self._node.ledger[tree.path].version != rejected for tree in self._trees):
                 raise SYNC_BUSY.error(me=self._node.me, work="a later version")
+            if self._request.prefers_turns and not self._all.without_turns():
+                self._all.report("needs-turns")
+                return
             for path, goal in self._goals().items():
                 self._rewind(self._node.trees[path], goal, rejected)
-            if self._all.prepare():
+            if not self._all.prepare():
+                return
+            if self._request.roll:
+                self.turns.follow(self._all, self._all.run_checks())
+            else:
                 self._all.conclude(self._all.commit())
 
     def discard(self) -> None:
@@ -85,7 +101,8 @@ class Publication:
         node = self._node
         with node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction as transaction:
             for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
-                if (self._changes_of(tree) or node.state_of(tree) == "unmounted") and (current := node.current(tree)):
+                self._report_changes(tree, changes := self._changes_of(tree))
+                if (changes or node.state_of(tree) == "unmounted") and (current := node.current(tree)):
                     transaction.take(tree, node.ledger[tree.path].version, current)
             transaction.prepare(may_overwrite=True, keeps_additions=False)
             transaction.commit()
@@ -95,16 +112,16 @@ class Publication:
     def _changes_of(self, tree: SharedTree) -> Changes:
         node, live = self._node, tree.live
         node.refresh(tree, scan=self._request.scan or live.is_blind)
-        if not (is_first := not node.ledger[tree.path].version):
-            changes = dict(live.local)
-        else:
-            with node.failing(tree.path):
-                names = [entry.name for entry in live.place.iterdir()] if live.place.exists() else []
-            changes = {name: ChangeKind.ADDED for name in names if not trees.is_excluded(live.patterns, name)}
-        report_changes(self._all.report, tree, changes, is_first=is_first)
-        return changes
+        if node.ledger[tree.path].version:
+            return dict(live.local)
+        with node.failing(tree.path):
+            names = [entry.name for entry in live.place.iterdir()] if live.place.exists() else []
+        return {name: ChangeKind.ADDED for name in names if not trees.is_excluded(live.patterns, name)}
 
-    def _snapshot(self) -> None:
+    def _report_changes(self, tree: SharedTree, changes: Changes) -> None:
+        report_changes(self._all.report, tree, changes, is_first=not self._node.ledger[tree.path].version)
+
+    def _changed_paths(self) -> list[tuple[SharedTree, Changes]]:
         node = self._node
         found = []
         for tree in self._trees:
@@ -115,8 +132,25 @@ class Publication:
             is_stale = self._all.is_stale(tree)
             if (changes := self._changes_of(tree)) or is_stale:
                 found.append((tree, changes))
-        for tree, changes in found:
-            version = self._all.next_version(tree, len(changes))
+        return found
+
+    def _needs_turns(self, changed: list[tuple[SharedTree, Changes]]) -> bool:
+        """Whether programs must load the changes, and there is a version to go back to if that fails."""
+        if self._all.without_turns() or not all(self._node.ledger[tree.path].version for tree, _ in changed):
+            return False
+        for tree, changes in changed:
+            if tree.config.reload or pending_load(tree.config, tree.live.place, significant(changes), None):
+                return True
+        return False
+
+    def _snapshot(self, changed: list[tuple[SharedTree, Changes]]) -> None:
+        for tree, changes in changed:
+            self._report_changes(tree, changes)
+        for tree, changes in changed:
+            is_in_turn = bool(self._request.roll)
+            version = (
+                self._all.next_release(tree, changes) if is_in_turn else self._all.next_version(tree, len(changes))
+            )
             self._all.offer(tree, version, self._all.transaction.snapshot(tree, version, changes))
 
     def _goals(self) -> dict[str, Version]:
@@ -156,6 +190,8 @@ class Publication:
         with node.failing(tree.path):
             changes = manifest.changes_since(tree.store.manifest(record, record.version))
         self._all.report("rewinding", path=tree.path, version=goal.number)
+        if migrated := [version.number for version in record.history if version > goal and version.has_migration]:
+            self._all.report("migrated", path=tree.path, versions=migrated)
         if goal.at_ns in rejected_in(record.history):
             self._all.report("was-rejected", path=tree.path, version=goal.number)
         version = self._all.next_version(tree, len(changes))
@@ -174,10 +210,6 @@ class Publication:
         offered = (tree for tree in self._trees if tree.path in self._all.offers)
         return [tree for tree in offered if self._node.ledger[tree.path].version and not tree.config.certbot]
 
-    def _run_checks(self, within_s: float = 0) -> ResultsByNode:
-        names = [name for name in self._all.holders() if name not in self._all.outdated()]
-        return self._all.ask(names, RunChecks(within_s), partial(self._node.run_checks, within_s))
-
     def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
         """A node, and a check that the commit has broken there."""
         if not any(before.values()):
@@ -185,9 +217,9 @@ class Publication:
         if any(tree.config.reload for tree in guarded):
             time.sleep(_SIGNAL_S)
         with suppress(FarmError):  # A node that cannot be asked proves nothing against the version.
-            if found := newly_failing(before, self._run_checks()):
+            if found := newly_failing(before, self._all.run_checks()):
                 self._on_step("check-fails", found[0], _words(found[1]))
-                return newly_failing(before, self._run_checks(_RECOVERS_S))
+                return newly_failing(before, self._all.run_checks(_RECOVERS_S))
         return None
 
     def _undo(self, guarded: list[SharedTree], version: Version, name: str, failing: CheckOutcome) -> FarmError:

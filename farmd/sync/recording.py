@@ -10,6 +10,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 
 from farmd.base.errors import FarmError
@@ -63,12 +64,15 @@ class TreeRecorder:
                     edits[name] = self._directory(fd)._replace(data=old.data)
         return base.edited(edits)
 
-    def release(self, base: Manifest, site: str) -> Manifest:
+    def release(self, base: Manifest, site: str, owner: tuple[str, str] | None = None) -> Manifest:
         """Return `base` with the entries of `source` in its directory `site`.
 
         A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
-        permissions; a new one gets those of the directory above it.
+        permissions; a new one gets those of the directory above it. An `owner`, a user and a group, gets it all.
         """
+        if owner is not None:
+            self._owners.user = cache(lambda _: owner[0])
+            self._owners.group = cache(lambda _: owner[1])
         self._site = site
         self._released = base
         edits = {}
@@ -78,6 +82,8 @@ class TreeRecorder:
             if not folder.is_directory:
                 raise OSError(errno.ENOTDIR, "it is a link or a file, and not a directory", name)
             edits[name] = folder
+        if owner is not None:
+            folder = folder._replace(user=owner[0], group=owner[1])
         return base.edited(edits | {site: folder._replace(data=self.whole().root.data)})
 
     def _tree(self, top: str) -> ManifestEntry | None:

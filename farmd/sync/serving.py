@@ -84,7 +84,9 @@ class _PeerCall:
                 case calls.PrepareVersions() if self._transaction is not None:
                     self._prepare(self._transaction, call)
                 case calls.SwitchTentatively() if self._transaction is not None:
-                    self._transaction.switch_tentatively()
+                    self._transaction.switch_tentatively(call.migrates)
+                case calls.AbortVersions() if self._transaction is not None:
+                    self._transaction.abort(call.cause)
                 case calls.RevertSwitch() if self._transaction is not None:
                     self._transaction.revert()
                 case calls.CommitVersions() if self._transaction is not None:
@@ -114,7 +116,7 @@ class _PeerCall:
         is_leader = work is SyncWork.PUBLISHING
         for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
             if is_leader and node.work is SyncWork.CATCHING_UP:
-                return calls.LockAnswer(node.versions(), is_ready=False, has_packs=True)
+                return calls.LockAnswer(node.versions(), is_ready=False, has_packs=True, has_turns=True)
             try:
                 self._held.enter_context(node.locked(work, _SERVE_S))
                 break
@@ -123,7 +125,7 @@ class _PeerCall:
                     raise
         self._transaction = self._held.enter_context(Transaction(node, self._report))
         is_ready = not any(node.state_of(tree) in ("unmounted", "empty") for tree in node.trees.values())
-        return calls.LockAnswer(node.versions(), is_ready, has_packs=True)
+        return calls.LockAnswer(node.versions(), is_ready, has_packs=True, has_turns=True)
 
     def _report(self, step: str, **values: Any) -> None:
         self._channel.send(to_json(wire.PeerStep(step, values)))
@@ -140,6 +142,7 @@ class _PeerCall:
 
     def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
         node = self._node
+        transaction.roll = call.roll
         for path, new in call.offers.items():
             node.pending = self._versions[path] = new.version
             if (tree := node.trees.get(path)) is not None:

@@ -12,16 +12,17 @@ import threading
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 from urllib.parse import quote
 
 from farmd.base.files.durable import replace_file, sync_folder
-from farmd.base.net.codec import from_json, to_json
+from farmd.base.net.codec import SPARSE, from_json, to_json
 from farmd.sync import trees
 from farmd.sync.changes import CheckedChanges
+from farmd.sync.loading import NOTHING_PENDING, PendingLoad
 from farmd.sync.manifest import Manifest, blobs_of
 from farmd.sync.packs import Packs
-from farmd.sync.versions import NO_VERSION, Version
+from farmd.sync.versions import NO_VERSION, FailedRelease, Version
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +38,10 @@ class PathRecord:
     unswitched: CheckedChanges = field(default_factory=dict)
     """The names at which the directory may have the previous version, or a release that was not committed."""
     owes_reload: bool = False
+    pending: Annotated[PendingLoad, SPARSE] = NOTHING_PENDING
+    """What goes with the reload that is owed."""
+    failed: Annotated[tuple[FailedRelease, ...], SPARSE] = ()
+    """The last deployments that were undone."""
     since_ns: int = 0
     """The directory was equal to the version at this time; 0 while a switch is being cleared up."""
     mount: str = "/"

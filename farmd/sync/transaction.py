@@ -8,7 +8,7 @@ programs see. A deployment switches *tentatively*, before the commit: whatever e
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,7 +21,6 @@ from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
     SYNC_CONFLICT,
     SYNC_EXCLUSION_LOST,
-    SYNC_FAILED,
     SYNC_FIRST_CONFLICT,
     SYNC_INVALID,
     SYNC_LACKS_CERTIFICATE,
@@ -42,15 +41,17 @@ from farmd.sync.changes import (
 )
 from farmd.sync.comparing import compare
 from farmd.sync.fetching import fetch
+from farmd.sync.loading import NOTHING_PENDING, PendingLoad, pending_load
 from farmd.sync.manifest import Manifest
-from farmd.sync.node import SharedTree, SyncNode
+from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.peer_calls import NewVersion
 from farmd.sync.recording import TreeRecorder
 from farmd.sync.sandbox import confined, run_command
-from farmd.sync.versions import Version
+from farmd.sync.versions import FailedRelease, Version
 from farmd.sync.wire import PeerStep
 
 _REPORT_S = 1.0
+_KEPT_FAILURES = 10
 
 
 class ReportStep(Protocol):
@@ -86,6 +87,9 @@ class _PathPlan:
     lost: Changes = field(default_factory=dict)
     staying: Changes = field(default_factory=dict)
     kept: Path | None = None
+    pending: PendingLoad = NOTHING_PENDING
+    left_running: tuple[str, ...] = ()
+    """Services with the old code that this switch does not restart, because the node has clients."""
 
 
 class Transaction:
@@ -98,12 +102,19 @@ class Transaction:
         self._touched: list[SharedTree] = []
         self._has_switched = False
         self._is_committed = False
+        self.roll = ""
+        """The rolling operation that is to end this transaction. If it does not, the node is on its own."""
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         # After an error here, the next look at the files tries again.
+        with suppress(FarmError):
+            if self.roll and not self._is_committed:
+                has_switched = any(plan.tree.is_tentative for plan in self._plans)
+                paths = [plan.tree.path for plan in self._plans]
+                self._node.go_back_alone(self.roll, paths, self.revert if has_switched else None)
         with suppress(FarmError):
             self.revert()
         self._node.ended_s = time.monotonic()
@@ -181,6 +192,7 @@ class Transaction:
                     self._stage(plan, may_overwrite=may_overwrite, is_first=old is None)
                 plan.tree.store.packs.seal()
                 _flush_own(plan, is_first=old is None)
+                self._find_loads(plan)
         if validated := [plan.tree for plan in self._plans if plan.tree.config.validate]:
             with node.failing(validated[0].path):
                 previews = [mount for plan in self._plans for mount in _preview(plan)]
@@ -188,6 +200,23 @@ class Transaction:
                 if said := run_command(tree.config.validate, tree.live.place, previews):
                     kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in said else SYNC_INVALID
                     raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=said)
+
+    def _find_loads(self, plan: _PathPlan) -> None:
+        """Services are restarted only on a node without clients: in its turn, or while it catches up."""
+        shared = plan.tree.config
+        has_turn = bool(self.roll) or plan.site is not None
+        if shared.auto and not has_turn:
+            return
+        changed = significant(plan.tree.live.local if plan.recorded_ns and has_turn else plan.todo)
+        if has_turn or self._node.work is SyncWork.CATCHING_UP:
+            plan.pending = pending_load(shared, plan.tree.live.place, changed, plan.site)
+        elif not shared.reload:
+            services = pending_load(shared, plan.tree.live.place, changed, None).services
+            plan.left_running = tuple(service.unit for service in services)
+
+    def is_loaded(self) -> bool:
+        """Whether a switch reloads or restarts anything."""
+        return any(plan.pending or plan.tree.config.reload for plan in self._plans)
 
     def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
         node = self._node
@@ -207,19 +236,23 @@ class Transaction:
 
     # -- how it gets into use ---------------------------------------------------------------------------------------
 
-    def switch_tentatively(self) -> None:
-        """Switch and reload, while the ledger keeps the old version. After an error, only `revert` may follow."""
+    def switch_tentatively(self, migrates: Collection[str] = ()) -> None:
+        """Switch and reload, while the ledger keeps the old version. After an error, only `revert` may follow.
+
+        `migrates`: the paths whose migrations this node runs.
+        """
         node = self._node
         if self._has_switched:
             return
         with node.switching:
             with node.failing("sync"):
-                node.ledger.update({plan.tree.path: _unswitched(plan) for plan in self._plans})
+                node.ledger.update({plan.tree.path: self._unswitched(plan) for plan in self._plans})
             for plan in self._plans:
                 plan.tree.is_tentative = True
             self._switch()
-            failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
-        self._refuse_unreloaded(failed)
+            for plan in self._plans:
+                if failure := node.reload(plan.tree, self._tell, migrates=plan.tree.path in migrates):
+                    raise failure
 
     def revert(self) -> None:
         """Undo `switch_tentatively`, if that has begun. No commit may follow."""
@@ -233,10 +266,24 @@ class Transaction:
                     with suppress(OSError):  # `tidy` makes what is left from the store.
                         plan.tree.stage.switch_back(old)
             steps = [step for plan in switched for step in self._clear_release(plan)]
-            failed = [plan.tree for plan in switched if node.reload(plan.tree)]
-        with suppress(FarmError):  # The caller may be gone. Events say the same.
-            self._report_all(steps)
-        self._refuse_unreloaded(failed)
+            failures = [node.reload(plan.tree, self._tell) for plan in switched]
+        for step in steps:
+            self._tell(step.step, **step.values)
+        for failure in filter(None, failures):
+            raise failure
+
+    def abort(self, cause: str) -> None:
+        """End without a commit, as the rolling operation wants. With a `cause`, the history lists the attempt."""
+        self.roll = ""
+        for plan in self._plans if cause else ():
+            failed = (*self._node.ledger[plan.tree.path].failed, FailedRelease(plan.version, cause))
+            self._node.ledger.update({plan.tree.path: {"failed": failed[-_KEPT_FAILURES:]}}, must=False)
+        self.revert()
+
+    def _tell(self, step: str, **values: Any) -> None:
+        """Report a step of work that must go on if the caller is gone."""
+        with suppress(FarmError):
+            self._report(step, **values)
 
     def _clear_release(self, plan: _PathPlan) -> list[PeerStep]:
         """Remove a release that was switched back, but not what programs wrote to it. Returns where that is."""
@@ -252,14 +299,10 @@ class Transaction:
                 raise
         return steps
 
-    def _report_all(self, steps: list[PeerStep]) -> None:
-        for step in steps:
-            self._report(step.step, **step.values)
-
     def commit(self) -> None:
         """Switch and reload. If this raises, the node is left with the old versions, or goes on to the new ones."""
         node = self._node
-        failed = []
+        failures = []
         with node.switching:
             with node.failing("sync"):
                 for plan in self._plans:
@@ -271,11 +314,12 @@ class Transaction:
                 plan.tree.live.local = plan.staying  # What has happened since the last `refresh` is still noticed.
             if not self._has_switched:
                 self._switch()
-                failed = [plan.tree for plan in self._plans if node.reload(plan.tree)]
+                failures = [node.reload(plan.tree, self._tell) for plan in self._plans]
         for plan in self._plans:
             with suppress(FarmError, OSError):  # The stage stays until `tidy` has set aside what is in it.
                 self._report_leftovers(plan)
-        self._refuse_unreloaded(failed)
+        for failure in filter(None, failures):
+            raise failure
 
     def _switch(self) -> None:
         node = self._node
@@ -289,10 +333,6 @@ class Transaction:
             if plan.lost:
                 node.emit_kept(tree, plan.lost, plan.kept)
 
-    def _refuse_unreloaded(self, failed: list[SharedTree]) -> None:
-        for tree in failed:
-            raise SYNC_FAILED.error(path=tree.path, me=self._node.me, cause=f"`{tree.config.reload}`: {tree.cause}")
-
     def _report_leftovers(self, plan: _PathPlan) -> None:
         path = plan.tree.path
         if plan.lost:
@@ -304,20 +344,30 @@ class Transaction:
             text = f"a program has mounted {data['names']} of {path}, and sees an earlier version until it is restarted"
             self._node.emit("sync.mount_outdated", text, data)
             self._report("mount-outdated", **data)
-        if plan.todo:
-            self._report_all(self._node.set_aside(plan.tree))
+        if plan.left_running:
+            self._report("old-code", path=path, units=list(plan.left_running))
+        for step in self._node.set_aside(plan.tree) if plan.todo else ():
+            self._report(step.step, **step.values)
+
+    def _unswitched(self, plan: _PathPlan) -> dict[str, Any]:
+        """What the ledger must say before the files are switched."""
+        pending = plan.pending | self._node.ledger[plan.tree.path].pending
+        fields = {"unswitched": plan.todo, "owes_reload": True, "pending": pending}
+        return fields if plan.recorded_ns else fields | {"since_ns": 0}
 
     def _fields(self, plan: _PathPlan) -> dict[str, Any]:
         """What the commit changes in the ledger."""
         tree = plan.tree
         record = self._node.ledger[tree.path]
         names = plan.manifest.listing(plan.manifest.root)
-        fields = {"unswitched": {}, "owes_reload": False} if self._has_switched else _unswitched(plan)
+        loaded = {"unswitched": {}, "owes_reload": False, "pending": NOTHING_PENDING}
+        fields = loaded if self._has_switched else self._unswitched(plan)
         if plan.version not in record.history:
             tree.store.has_garbage |= len(record.history) > tree.config.keep
             fields["history"] = (*record.history, plan.version)[-1 - tree.config.keep :]
             fields["roots"] = (*record.roots, plan.manifest.text())[-1 - tree.config.keep :]
         return fields | {
+            "since_ns": plan.recorded_ns,
             "boot": self._node.boot,
             "mount": tree.live.mount(),
             "is_empty": all(trees.is_excluded(tree.live.patterns, name) for name in names),
@@ -337,10 +387,6 @@ def _compare(plan: _PathPlan, old: Manifest | None, *, keeps_additions: bool) ->
     local = {name: kind for name, kind in live.local.items() if name not in plan.staying}
     plan.todo = inverted(compare(plan.manifest, live.real, merged(changes, local), live.patterns))
     plan.lost = overwritten(local, plan.todo)
-
-
-def _unswitched(plan: _PathPlan) -> dict[str, Any]:
-    return {"unswitched": plan.todo, "owes_reload": True, "since_ns": plan.recorded_ns}
 
 
 def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:

@@ -32,6 +32,7 @@ class Version:
     rejected_ns: Annotated[tuple[int, ...], SPARSE] = field(default=(), compare=False)
     """The `at_ns` of the path's last versions that broke a check, and were undone. Each version passes them on, so a
     node that has missed the undo learns of it."""
+    has_migration: Annotated[bool, SPARSE] = field(default=False, compare=False)
 
     def __bool__(self) -> bool:
         return bool(self.at_ns)
@@ -43,6 +44,14 @@ class Version:
 
 
 NO_VERSION = Version()
+
+
+@dataclass(frozen=True, slots=True)
+class FailedRelease:
+    """What would have been a version, had its deployment passed."""
+
+    version: Version
+    cause: str
 
 
 @dataclass(frozen=True, slots=True)

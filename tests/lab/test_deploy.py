@@ -14,11 +14,11 @@ from farmd.client import Client
 from farmd.lab import netns
 from farmd.lab.crowd import Crowd, VisitPattern, add_addresses
 from farmd.lab.plan import VIP
+from farmd.model.rolling import ReleaseOrder
 from farmd.operations import deploy as operation
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
 from farmd.operations.record import OperationRecord
-from farmd.operations.rolling import RollPace
 from tests.lab.test_sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -187,7 +187,9 @@ def sync_refuses_a_source_that_fails(farm, _):
 
 def sync_goes_back_if_checks_fail_after_the_reload(farm, _):
     (home(farm, "node1") / "www/shop/bad-setting").touch()
-    assert failure(farm, "sync")["finding"] == "sync-undone"
+    with nobody_fails(farm):
+        assert failure(farm, "sync")["finding"] == "sync-undone"
+    assert failure(farm, "sync", "--together")["finding"] == "sync-undone"
     assert not (home(farm, "node2") / "www/shop/bad-setting").exists()
     must(farm, "node1", "sync", "discard")
 
@@ -215,10 +217,10 @@ def a_node_is_cut_off_in_its_turn(farm, build):
 
     (build / "missed").touch()
     cluster = Clients(farm.lab.api("node1").path)
-    target = operation.DeployTarget(str(home(farm, "node1") / "www/shop"), "www")
+    order = ReleaseOrder(paths=[str(home(farm, "node1") / "www/shop")], source=str(build))
     try:
         with nobody_fails(farm):
-            run(operation.deploy(cluster, str(build), target, RollPace(10)), cut)
+            run(operation.carry_out(cluster, order), cut)
     finally:
         farm.lab.link_up("node2")
     farm.wait("it catches up", lambda: farm.has_full_share("node2", "web"), seconds=90)
@@ -234,7 +236,9 @@ def farmctl_is_killed(farm, build):
             process.kill()
         assert "deployment of" in must(farm, "node3", "status", "--check")
         assert failure(farm, "module", "restart", "web", "--node", "all")["finding"] == "roll-busy"
-        farm.wait("the lease lapses", lambda: "roll-under-way" not in codes(farm, "node2"), seconds=60)
+        assert failure(farm, *deploy(farm, build))["finding"] == "roll-busy"
+        assert failure(farm, "deploy", "--attach")["finding"] == "roll-check-failed"
+        assert "roll-under-way" not in codes(farm, "node2")
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ _DATABASES = (
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
     "servers/updates servers/wrong_settings"
 )
-_SHARED_PATHS = "lab/deploy lab/sync servers/sync servers/wordpress"
+_SHARED_PATHS = "lab/deploy lab/sync servers/deployments servers/sync servers/wordpress"
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
 _PACKAGE = (

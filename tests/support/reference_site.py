@@ -14,10 +14,10 @@ from tests.servers.conftest import newest_package
 
 
 @contextmanager
-def site_servers() -> Iterator[ReferenceSite]:
+def site_servers(packages: tuple[str, ...] = ()) -> Iterator[ReferenceSite]:
     """Three servers that run the site and have the newest package. `form` makes them a farm."""
     package = newest_package()
-    lab = Servers(LabPlan(name=lab_name(), servers=True))
+    lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages))
     try:
         lab.up()
         install_on_all(lab, package)

@@ -56,7 +56,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "mirror.node": _MIRROR
     | {"mirror.connection", "mirror.datapath", "mirror.activitylog", "mirror.resync", "registers", "sandbox"},
     "sandbox": COMMON | {"host", "checks", "mirror.connection", "mirror.datapath"},
-    "sync": COMMON | {"channel", "client", "trees"},
+    "sync": COMMON | {"channel", "client", "trees", "host", "operations"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.

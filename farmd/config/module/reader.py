@@ -36,7 +36,7 @@ from farmd.config.module.values import (
     service_checks,
 )
 from farmd.config.positions import EntryPart, ValidationError
-from farmd.config.shared_paths import shared_errors
+from farmd.config.shared_paths import release_errors, shared_errors, with_releases
 from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
 from farmd.model.rules import ports_text
@@ -131,7 +131,9 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
             *(ModuleRoute(one.ip, nodes=tuple(one.nodes)) for one in file.route),
             *(ModuleRoute(one.ip, is_rule=True, nodes=tuple(one.nodes)) for one in file.routing_rule),
         ),
-        shared=tuple(table.value() for table in file.shared),
+        shared=tuple(
+            with_releases(table.value(), [release.value() for release in file.release]) for table in file.shared
+        ),
         agents=agents,
         balance=file.balance,
         access_logs=file.access_log,
@@ -266,7 +268,9 @@ def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
             if not name.isalnum() or not value.isprintable():
                 step = 'Write them as in the unit\'s [Service] section: Nice = "5".'
                 yield ValidationError(("settings", unit, name), f'"{name[:40]}" is not a setting of a service', step)
-    yield from shared_errors([table.value() for table in file.shared], None)
+    shared = [table.value() for table in file.shared]
+    yield from shared_errors(shared, None)
+    yield from release_errors([table.value() for table in file.release], shared)
     yield from _pair_errors(file)
     yield from _light_errors(file)
     yield from _balance_errors(file)

@@ -40,7 +40,7 @@ from farmd.config.module.values import (
     ModuleMode,
     MoveConnections,
 )
-from farmd.config.shared_paths import MAX_SHARED
+from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
 from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
@@ -275,6 +275,21 @@ class OcfTable(Table):
     fall: Annotated[int, Field(ge=1, le=100)] = 1
 
 
+class ReleaseTable(Table):
+    """`[[release]]`: what a deployment runs for the application in a folder."""
+
+    path: str
+    user: UserName
+    prepare_command: str = ""
+    migrate_command: str = ""
+    timeout: Duration = RELEASE_TIMEOUT_S
+
+    def value(self) -> ReleaseCommands:
+        """What it says."""
+        commands = (self.prepare_command, self.migrate_command)
+        return ReleaseCommands(str(Path(self.path)), self.user, *commands, self.timeout)
+
+
 class ModuleFile(Table):
     """All of `module.toml`."""
 
@@ -322,3 +337,4 @@ class ModuleFile(Table):
     routing_rule: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES)] = Field(default=[])
     ocf: Annotated[list[OcfTable], Field(max_length=MAX_SERVICES)] = Field(default=[])
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])
+    release: Annotated[list[ReleaseTable], Field(max_length=MAX_SHARED)] = Field(default=[])

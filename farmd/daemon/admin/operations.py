@@ -12,6 +12,7 @@ from typing import Any
 from starlette.requests import Request
 
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.admin.deployments import DeploymentRoutes
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
@@ -21,7 +22,7 @@ from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 from farmd.model.rolling import DRAIN_S
-from farmd.operations.record import OperationRecord, steps_file
+from farmd.operations.record import OperationRecord, command_words
 
 _REMOVAL, _CHECKUP = "removal", "checkup"
 _RESTART = "restart"
@@ -46,8 +47,7 @@ class RestartBody:
 
 async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
     """Start the operation that `words` name. `OperationRecord.read(output)` says how it goes."""
-    options = ["--socket", str(socket), "--steps", str(steps_file(output))]
-    await launcher.detach(unit, "farmd.operations", [*options, *words], output)
+    await launcher.detach(unit, "farmd.operations", command_words(socket, output, words), output)
 
 
 class OperationRoutes(Controller):
@@ -61,6 +61,7 @@ class OperationRoutes(Controller):
             ApiRoute("/v1/checkup", "Operation", self._examine, "POST", AccessRole.CONTROL),
             ApiRoute("/v1/members/{member}/remove", "Operation", self._remove, "POST"),
             ApiRoute("/v1/restarts/{module}", "Operation", self._restart, "POST", AccessRole.CONTROL),
+            *DeploymentRoutes(config, launcher).routes,
         )
         self._config = config
         self._launcher = launcher

@@ -28,11 +28,12 @@ class ChecksBody:
 
 @dataclass(frozen=True, slots=True)
 class RollBody:
-    """A rolling operation changes a `module`, or a shared `path`. `what` names it for people."""
+    """A rolling operation changes a `module`, or a shared `path` or `paths`. `what` names it for people."""
 
     what: str
     module: str = ""
     path: str = ""
+    paths: list[str] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,6 +45,8 @@ from farmd.modules.supervisor import ModuleSupervisor
 
 _ROLL = "roll"
 """The name of the condition, and of the limit of the weight."""
+_ON_TRIAL = (RollStage.OUT, RollStage.CANARY)
+"""What fails then is the operation's to mend, and counts against no module."""
 _STEP_S = 0.5
 _PEERS_S = 2.0
 _LONGEST_TEXT = 200
@@ -162,7 +164,7 @@ class RollingNode(Controller):
         for group in shared_groups(self._config):
             self._weights.limit(group, _ROLL, self._limit(group))
         for name, supervisor in self._modules.supervisors.items():
-            supervisor.set_rolled(lease.stage is RollStage.OUT and name in lease.concerned)
+            supervisor.set_rolled(lease.stage in _ON_TRIAL and name in (*lease.concerned, *lease.checked))
 
     def _note_turn(self, *, has_begun: bool) -> None:
         """Tell the stories that what happens now is planned, and the balancing that its past does not count."""
@@ -222,18 +224,19 @@ class RollingNode(Controller):
         return self._lease
 
     async def _begin(self, request: Request, body: RollBody) -> RollData:
-        """Take the lease, unless another operation has it."""
+        """Take the lease, unless another operation has it. Its holder may say anew what it concerns."""
         ident = str(request.path_params["roll"])
         if (other := self._lease).ident not in ("", ident):
             raise found.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
-        names = concerned(self._config, body.module, body.path)
+        paths = [str(path) for path in (body.path, *(body.paths or ())) if path]
+        names = concerned(self._config, body.module, "").union(*(concerned(self._config, "", path) for path in paths))
         supervisors = self._modules.supervisors
         # New files may break a neighbour, too. One that fails already must not stand in the way.
-        neighbours = {name for name in self._modules.serving_shared_files() if body.path and supervisors[name].serving}
+        neighbours = {name for name in self._modules.serving_shared_files() if paths and supervisors[name].serving}
         checked = tuple(name for name in supervisors if name in names | neighbours)
+        lease = other if other.ident else RollLease(ident, boot_id(), by=request.state.caller.name)
         what = body.what[:_LONGEST_TEXT]
-        by = request.state.caller.name
-        self._hold(RollLease(ident, boot_id(), _deadline_ns(), what, by, tuple(sorted(names)), checked))
+        self._hold(replace(lease, until_ns=_deadline_ns(), what=what, concerned=tuple(sorted(names)), checked=checked))
         return await self._get(request)
 
     async def _get(self, request: Request) -> RollData:
@@ -245,6 +248,7 @@ class RollingNode(Controller):
         if lease.stage is RollStage.DRAINING and (vacated := self._vacated(now)):
             connections = await asyncio.to_thread(self._clients.count, vacated) if self._config.filters else None
         return RollData(
+            stage=lease.stage,
             groups=[group_standing(now, group) for group in groups],
             modules=list(lease.checked),
             is_drained=now.report.view is not None and self._config.me.id in now.report.view.drained,

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -56,6 +56,7 @@ UNIT = "farm-sync.service"
 _CONDITION = "shared-paths"
 _ACTIONS = ("publish", "compare", "rollback", "discard", "deploy")
 _LOSSES = ("overwrite", "empty", "stale", "unhealthy")
+_LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
 """Between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
@@ -63,7 +64,10 @@ _ENGINE_S = 0.02
 
 @dataclass(frozen=True, slots=True)
 class SyncBody:
-    """`action` is one of `_ACTIONS`. `version` is where a rollback leads, `source` the folder to deploy."""
+    """`action` is one of `_ACTIONS`. `version` is where a rollback leads, `source` the folder to deploy.
+
+    `SyncRequest` explains the rest.
+    """
 
     action: str = "publish"
     paths: list[str] | None = None
@@ -72,6 +76,9 @@ class SyncBody:
     scan: bool = False
     version: int = 0
     source: str = ""
+    owner: str = ""
+    roll: str = ""
+    prefers_turns: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +87,7 @@ class SteerBody:
 
     command: str
     node: str = ""
+    cause: str = ""
 
 
 class SharedPaths(Controller):
@@ -273,6 +281,7 @@ class SharedPaths(Controller):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{body.action!r} with a source", known=["deploy"])
         by = commanded_by() or ""
         asked = calls.SyncRequest(paths, accept, body.note[:200], by, body.scan, body.version, body.source)
+        asked = replace(asked, owner=body.owner, roll=body.roll, prefers_turns=body.prefers_turns)
         return await self._ask(calls.BeginSyncJob(body.action, asked))
 
     async def _job(self, request: Request) -> Mapping[str, Any]:
@@ -284,7 +293,8 @@ class SharedPaths(Controller):
         """Give a prepared deployment its next command. It goes back by itself if nobody asks for its job."""
         if body.command not in calls.STEERING:
             raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(body.command), known=calls.STEERING)
-        return await self._ask(calls.SteerSyncJob(request.path_params["job"], body.command, body.node))
+        job = request.path_params["job"]
+        return await self._ask(calls.SteerSyncJob(job, body.command, body.node, body.cause[:_LONGEST_CAUSE]))
 
     async def _history(self, request: Request) -> Mapping[str, Any]:
         """The versions that this node can go back to."""

@@ -10,9 +10,12 @@ import pytest
 from farmd.base.errors import NotFound, PeerError
 from farmd.client import Answer
 from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue.releases import EDIT_UNDONE
+from farmd.model.rolling import ReleaseOrder
 from farmd.operations.clients import Clients
-from farmd.operations.deploy import Canary, DeployTarget, deploy, find_target
+from farmd.operations.deploy import carry_out, find_target
 from farmd.operations.module_roll import restart_in_turn
+from farmd.operations.orphan import go_back_alone
 from farmd.operations.progress import Progress, run
 from farmd.operations.rolling import RollPace
 from tests.raising import raises_kind
@@ -34,6 +37,9 @@ class Node:
     state = "up"
     is_old = False
     is_primary = False
+    ends_with = ""
+    has_ended = False
+    wanted = True
 
     def __init__(self, name, site):
         self.name = name
@@ -41,7 +47,10 @@ class Node:
 
     def is_well(self):
         is_in = self.stage in ("serving", "canary") or bool(self.keeps)
-        return self.state == "up" and is_in and self.files != self.fails_with
+        return self.state == "up" and is_in and self.passes()
+
+    def passes(self):
+        return self.files != self.fails_with and self.wanted and not self.has_ended
 
     def status(self):
         common = {"role": "node", "groups": []}
@@ -52,7 +61,7 @@ class Node:
     def begin_roll(self, roll, *_, **__):
         if self.is_old:
             raise NotFound("", "", "")
-        if self.lease:
+        if self.lease not in ("", roll):
             raise found.ROLL_BUSY.error()
         self.lease = roll
         return self.roll(roll)
@@ -64,44 +73,56 @@ class Node:
         group = {"name": "web", "serves": self.is_well() or not has_relief, "is_well": self.is_well()}
         groups = [group | {"has_peers": len(self.site.all) > 1, "has_relief": has_relief}]
         return answer(
-            groups=groups, modules=[], is_drained=False, is_primary=self.is_primary, is_weighed=True, connections=0
+            stage=self.stage,
+            groups=groups,
+            modules=["web"],
+            is_drained=False,
+            is_primary=self.is_primary,
+            is_weighed=True,
+            connections=0,
         )
 
-    def steer_roll(self, roll, command, stage="serving", keeps=(), **_):
+    def steer_roll(self, roll, command, stage="serving", keeps=(), cuts=False, **_):
+        self.site.cut += [self.name] * cuts
         if roll == self.lease and command in ("stage", "end"):
             self.stage = stage
             self.keeps = keeps
             self.lease = roll if command == "stage" else ""
 
     def run_checks(self, modules):
-        return answer(
-            checks=[{"module": "web", "check": "http.1", "passes": self.files != self.fails_with, "said": "500"}]
-        )
+        return answer(checks=[{"module": "web", "check": "http.1", "passes": self.passes(), "said": "500"}])
 
     def canary(self, _):
         return answer(failure="its clients got errors")
 
     def module(self, name):
         well = {"state": "UP", "readiness": "Ready", "trouble": "", "waits_for": "", "checks": []}
-        return answer(name=name, wanted=True, serving=self.is_well(), **well)
+        return answer(name=name, wanted=self.wanted, serving=self.is_well(), **well)
 
     def order_module(self, *_):
         self.change("restarted")
+        self.has_ended, self.wanted = False, True
         return answer(accepted=True, text="web restarts")
 
     def change(self, files):
         self.site.log.append(f"{self.name} {files}" + " with clients" * self.is_well())
         self.files = files
+        self.has_ended |= files == self.ends_with
 
 
 class Site(AbstractContextManager):
     """The nodes, and the staged release."""
 
     nodes = "abc"
+    paths = ("/www",)
+    version = 2
+    is_loaded = True
 
     def __init__(self):
+        self.failing = {}
         self.all = [Node(name, self) for name in self.nodes]
         self.log = []
+        self.cut = []
 
     def __getitem__(self, name):
         return self.all[self.nodes.index(name)]
@@ -137,8 +158,8 @@ def site(monkeypatch):
     assert {one.lease for one in site.all} <= {"", "another"}
 
 
-def deployment(pace=PACE, canary=None):
-    return deploy(CLUSTER, "/build", DeployTarget("/www", "/www"), pace, canary)
+def deployment(action="deploy", **wanted):
+    return carry_out(CLUSTER, ReleaseOrder(action, ["/www"], within_seconds=0, check_timeout_seconds=0, **wanted))
 
 
 def test_each_node_switches_without_clients_and_a_primary_last(site):
@@ -166,7 +187,7 @@ def test_ctrl_c_takes_the_nodes_back(site):
 
 def test_a_failed_canary_goes_back(site):
     with raises_kind(found.CANARY_FAILED, node="b"):
-        run(deployment(canary=Canary(5, 60)))
+        run(deployment(canary_percent=5))
     assert site.log == ["b new", "b old"]
 
 
@@ -175,6 +196,56 @@ def test_a_site_that_fails_everywhere_can_be_mended(site):
         node.fails_with = "old"
     run(deployment())
     assert site.log == ["b new", "c new", "a new", "commit"]
+
+
+def test_connections_leave_every_node_unless_nothing_restarts_and_the_release_has_passed(site):
+    run(deployment())
+    site.is_loaded = False
+    run(deployment())
+    assert site.cut == ["b", "c", "a", "b"]
+
+
+def test_what_a_release_has_stopped_is_started_again_before_it_gets_clients(site):
+    site["b"].ends_with = "new"
+    with raises_kind(found.ROLL_CHECK_FAILED):
+        run(deployment())
+    assert site.log == ["b new", "b old", "b restarted"]
+
+
+def test_a_module_that_was_given_up_is_started_with_the_release(site):
+    site["b"].wanted = False
+    site.failing = {"b": {("web", "http.1")}}
+    run(deployment())
+    assert site.log == ["b new", "b restarted", "c new", "a new", "commit"]
+
+
+def test_a_rollback_need_not_mend_a_check_that_failed_before(site):
+    site["b"].has_ended = True
+    site.failing = {"b": {("web", "http.1")}}
+    run(deployment("rollback"))
+    assert site.log[-1] == "commit"
+
+
+def test_an_edit_is_loaded_last_where_it_was_made(site):
+    site["b"].is_primary = True
+    site["b"].fails_with = "new"
+    with raises_kind(EDIT_UNDONE, peer="b"):
+        run(deployment("publish"))
+    assert site.log == ["c new", "b new", "b old", "c old"]
+
+
+@pytest.mark.parametrize("stage", ["out", "serving"])
+def test_an_orphan_goes_back_at_once_if_it_has_no_clients_and_else_after_the_others(site, monkeypatch, stage):
+    def other_finishes(_):
+        site.log.append("b is done")
+        site["b"].lease = ""
+
+    monkeypatch.setattr("farmd.operations.progress.time.sleep", other_finishes)
+    site["a"].lease = site["b"].lease = "dead"
+    site["a"].stage = stage
+    go_back_alone(CLUSTER, "dead", ["/www"], lambda: site["a"].change("old"))
+    assert site.log == (["a old"] if stage == "out" else ["b is done", "a old"])
+    site["b"].lease = ""
 
 
 def test_nodes_that_die_are_skipped_and_the_last_takes_a_proven_release(site):
@@ -190,7 +261,7 @@ def test_the_last_living_node_needs_force_and_an_only_node_does_not(site):
     site["b"].state = site["c"].state = "failed"
     with raises_kind(found.ROLL_LAST_NODE, node="a"):
         run(deployment())
-    run(deployment(RollPace(0, 0, force=True)))
+    run(deployment(force=True))
     del site.all[1:]
     run(deployment())
     assert site.log == ["a new with clients", "commit"] * 2
@@ -218,8 +289,8 @@ def test_one_site_does_not_replace_all_sites_by_default(tmp_path):
     www = str(tmp_path / "www")
     paths = answer(paths=[{"directory": www, "path": "www", "is_certbots": False}])
     cluster = SimpleNamespace(client=lambda: SimpleNamespace(sync=lambda: paths))
-    assert find_target(cluster, str(tmp_path / "build"), None) == DeployTarget(www, "www")
-    assert find_target(cluster, "", f"{www}/shop") == DeployTarget(f"{www}/shop", "www")
+    assert find_target(cluster, str(tmp_path / "build"), None) == www
+    assert find_target(cluster, "", f"{www}/shop") == f"{www}/shop"
     with raises_kind(found.DEPLOY_TARGET_NEEDED):
         find_target(cluster, str(tmp_path / "build/shop"), None)
     with raises_kind(found.DEPLOY_TARGET_UNSHARED):

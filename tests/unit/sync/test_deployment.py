@@ -12,8 +12,9 @@ from queue import SimpleQueue
 
 import pytest
 
-from farmd.sync import deployment
+from farmd.sync import deployment, turns
 from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
 from farmd.sync.transaction import Transaction
 from tests.unit.sync.cluster import SITE, assert_equal, contents
@@ -23,9 +24,9 @@ RELOAD = 'cd "$FARMD_PATH"; cat index.html > ../loaded; ! grep -q unloadable ind
 
 
 class Deploying:
-    def __init__(self, agent, source, target="site"):
+    def __init__(self, agent, source, target="site", **wanted):
         self.steps = SimpleQueue()
-        request = SyncRequest([target], source=str(source))
+        request = SyncRequest([target], source=str(source), **wanted)
         self.job = deployment.ReleaseJob(agent.node, request, lambda step, _, values: self.steps.put((step, values)))
         self.ended = in_thread(self.job.deploy)
 
@@ -35,18 +36,18 @@ class Deploying:
         return step[1]
 
     def tell(self, command, node):
-        self.job.commands.put((command, node))
+        self.job.turns.commands.put((command, node))
         return self.until("steered")
 
     def end(self, command):
-        self.job.commands.put((command, ""))
+        self.job.turns.commands.put((command, ""))
         error = self.ended.exception(60)
         return error and error.finding
 
 
 @pytest.fixture
 def cluster(make_cluster, monkeypatch):
-    monkeypatch.setattr(deployment, "ABANDONED_S", 100)
+    monkeypatch.setattr(turns, "ABANDONED_S", 100)
     return make_cluster(3, replace(SITE, reload=RELOAD, exclude=("uploads", "/img/cache")))
 
 
@@ -97,7 +98,7 @@ def test_all_nodes_go_back_with_their_uploads(cluster, release, cause):
     assert (cluster.agents[1].site / "renamed/uploads/photo").exists()
 
     if cause == "silence":
-        one.job.asked_s = -1000
+        one.job.turns.asked_s = -1000
         one.ended.exception(60)
     elif cause == "the leader's death":
         cluster.view(cluster.agents[0])
@@ -144,11 +145,11 @@ def test_an_undone_deployment_sets_aside_what_the_application_wrote(cluster, rel
     job = write_while_deploying(cluster, release)
 
     if cause == "revert":
-        job.job.commands.put(("revert", "node2"))
+        job.job.turns.commands.put(("revert", "node2"))
         told = job.until("kept")
         assert (told["count"], Path(told["folder"], "index.html").read_text()) == (2, "edited")
     elif cause == "silence":
-        job.job.asked_s = -1000
+        job.job.turns.asked_s = -1000
         job.ended.exception(60)
     elif cause == "the leader's death":
         cluster.view(cluster.agents[0])
@@ -261,3 +262,98 @@ def test_what_is_no_release_is_refused(cluster, source):
     (one.home / "empty/uploads").mkdir(parents=True)
 
     assert Deploying(one, one.home / source).end("commit") == "not-a-release"
+
+
+def test_an_owner_gets_the_files_on_all_nodes(cluster, release):
+    first, two, _ = cluster.agents
+
+    assert Deploying(first, release, "site/shop", owner="nobody:nothing").end("commit") == "no-such-owner"
+    assert Deploying(first, release, "site/shop", owner="www-data").end("commit") is None
+
+    shop = two.site / "shop"
+    assert {(file.owner(), file.group()) for file in (shop, *shop.rglob("*"))} == {("www-data", "www-data")}
+    assert two.site.owner() == "root"
+
+
+def test_each_node_ends_its_own_part_when_the_operation_goes_silent(cluster, release):
+    """A node gets the means to go back, and has not used them yet. One that has not switched only ends its lease."""
+    asked = SimpleQueue()
+    for agent in cluster.agents:
+
+        def note(roll, paths, revert, agent=agent):
+            asked.put((agent.node.me, roll, paths, bool(revert), (agent.site / "index.html").read_text()[:6]))
+
+        agent.node.go_back_alone = note
+    job = Deploying(cluster.agents[0], release, roll="dead")
+    job.tell("switch", "node2")
+
+    job.job.turns.asked_s = -1000
+
+    assert sorted(asked.get(timeout=60) for _ in cluster.agents) == [
+        ("node1", "dead", ["site"], False, "first "),
+        ("node2", "dead", ["site"], True, "second"),
+        ("node3", "dead", ["site"], False, "first "),
+    ]
+    assert job.ended.exception(60).finding == "deploy-abandoned"
+    assert_equal(cluster, 1)
+
+
+def test_all_nodes_remember_why_a_deployment_failed(cluster, release):
+    job = Deploying(cluster.agents[0], release, note="new prices")
+    job.tell("switch", "node2")
+    job.job.turns.commands.put(("abort", "check page fails"))
+    job.ended.exception(60)
+
+    for agent in cluster.agents:
+        agent.stop()
+        agent.start()
+        (failure,) = agent.node.ledger["site"].failed
+        assert (failure.version.note, failure.cause) == ("new prices", "check page fails")
+
+
+class Steered(Deploying):
+    """A publication or a rollback that goes node by node."""
+
+    def __init__(self, agent, verb):
+        self.steps = SimpleQueue()
+        self.job = Publication(
+            agent.node, SyncRequest(roll="id"), lambda step, _, values: self.steps.put((step, values))
+        )
+        self.ended = in_thread(getattr(self.job, verb))
+
+
+def test_an_edit_and_its_rollback_are_loaded_node_by_node(cluster):
+    first = cluster.agents[0]
+    first.write("index.html", "edited")
+    assert [step for step, *_ in first.do(prefers_turns=True)] == ["needs-turns"]
+
+    for verb, old, new in (("publish", "first", "edited"), ("roll_back", "edited", "first")):
+        job = Steered(first, verb)
+        for count, node in enumerate(("node3", "node2", "node1"), start=1):
+            job.tell("switch", node)
+            assert loaded(cluster) == [old] * (3 - count) + [new] * count
+        assert job.end("commit") is None
+
+    assert_equal(cluster, 3)
+
+
+def test_an_edit_that_fails_on_another_node_stays_unpublished_and_unloaded_at_its_source(cluster):
+    first = cluster.agents[0]
+    first.write("index.html", "unloadable")
+    job = Steered(first, "publish")
+
+    assert "failure" in job.tell("switch", "node2")
+    job.end("abort")
+
+    assert loaded(cluster) == ["first"] * 3
+    said = first.poll()
+    assert (said["version"], said["changes"]) == (1, [{"name": "index.html", "kind": "changed"}])
+
+
+def test_files_that_no_program_loads_need_no_turns(make_cluster):
+    cluster = make_cluster(2, SITE)
+    cluster.agents[0].write("index.html", "edited")
+
+    cluster.agents[0].do(prefers_turns=True)
+
+    assert_equal(cluster, 2)

@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes this node back from a deployment whose operation has died. The sync agent runs it.
+
+The nodes need no leader for that. One that has no clients goes first, under its old lease. Each of the others begins a
+rolling operation for itself alone, and those exclude each other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from farmd.findings.catalogue.rolling import ROLL_BUSY
+from farmd.model.rolling import START_S, RollStage
+from farmd.operations.clients import Clients
+from farmd.operations.progress import retry, run
+from farmd.operations.roll_leases import NodeGone
+from farmd.operations.rolling import Roll, RollPace
+
+_WHAT = "way back from a deployment"
+_PACE = RollPace(START_S)
+_QUEUE_S = 900.0
+"""The other nodes have had their turns by then, or are stuck."""
+_AGAIN_S = 0.5
+
+
+def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
+    """End this node's part in the operation `ident`, and `revert` while it has no clients. Raises FarmError."""
+    with suppress(NodeGone):
+        with Roll(cluster, _WHAT, _PACE, paths=paths, inherits=ident) as roll:
+            if revert is None:
+                return
+            if roll.leases.held[roll.leases.me].get("stage") != RollStage.SERVING:
+                _take_turn(roll, revert)
+                return
+
+        def when_free() -> None:
+            with Roll(cluster, _WHAT, _PACE, paths=paths) as roll:
+                _take_turn(roll, revert)
+
+        retry(when_free, _QUEUE_S, ROLL_BUSY.matches, _AGAIN_S)
+
+
+def _take_turn(roll: Roll, revert: Callable[[], None]) -> None:
+    me = roll.leases.me
+    run(roll.take_out(me))
+    revert()
+    run(roll.recover(me))
+    run(roll.give_back(me))

@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes programs use the files that a switch has put in place: prepare, migrate, reload, restart."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.config.module.sharing import WEB_ROOT
+from farmd.config.shared_paths import ReleaseCommands, SharedPath, overlap
+from farmd.findings.catalogue.releases import RELEASE_COMMAND_FAILED
+from farmd.findings.catalogue.sync import SYNC_FAILED
+from farmd.sync import services
+from farmd.sync.release_commands import run_as_user
+from farmd.sync.sandbox import run_command
+from farmd.sync.services import LoadedService
+
+
+@dataclass(frozen=True, slots=True)
+class PendingLoad:
+    """What a switch needs beside the path's `reload_command`. It is found before the switch, which may break it."""
+
+    services: tuple[LoadedService, ...] = ()
+    releases: tuple[str, ...] = ()
+    """The paths of `[[release]]` tables."""
+
+    def __bool__(self) -> bool:
+        return bool(self.services or self.releases)
+
+    def __or__(self, other: PendingLoad) -> PendingLoad:
+        by_unit = {service.unit: service for service in (*other.services, *self.services)}
+        return PendingLoad(tuple(by_unit.values()), tuple(dict.fromkeys(self.releases + other.releases)))
+
+
+NOTHING_PENDING = PendingLoad()
+
+
+def pending_load(shared: SharedPath, place: Path, changed: Collection[str], site: str | None) -> PendingLoad:
+    """Return what must load these names of the shared path at `place`, or the folder `site`. Raises FarmError."""
+    if not any(changed):
+        return NOTHING_PENDING
+    if site:
+        applications = [place / site]
+    elif str(place) == WEB_ROOT:  # Each folder there is a site of its own.
+        applications = sorted({place / name.partition("/")[0] for name in changed if name})
+    else:
+        applications = [place]
+    releases = tuple(release.path for release in changed_releases(shared, changed))
+    return PendingLoad(tuple(services.running_from(place, applications)), releases)
+
+
+def changed_releases(shared: SharedPath, changed: Collection[str]) -> list[ReleaseCommands]:
+    """Return the `[[release]]` tables in whose folders any of these names lie."""
+    found = []
+    for release in shared.releases:
+        if any(overlap(Path(release.path), Path(shared.path, name)) for name in changed if name):
+            found.append(release)
+    return found
+
+
+def load(
+    shared: SharedPath, place: Path, pending: PendingLoad, me: str, report: Callable[..., None], *, migrates: bool
+) -> None:
+    """Carry it all out, and stop at the first failure. Raises FarmError."""
+
+    def run(key: str, command: str, release: ReleaseCommands) -> None:
+        report("command", key=key, command=command, user=release.user)
+        if cause := run_as_user(command, release, lambda line: report("output", line=line)):
+            raise RELEASE_COMMAND_FAILED.error(key=key, path=release.path, me=me, cause=cause)
+
+    for release in shared.releases:
+        if release.path not in pending.releases or not Path(release.path).is_dir():
+            continue
+        if release.prepare:
+            run("prepare_command", release.prepare, release)
+        if release.migrate and migrates:
+            run("migrate_command", release.migrate, release)
+    outdated = services.invocations(pending.services)
+    if shared.reload and (said := run_command(shared.reload, place)):
+        raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{shared.reload}`: {said}")
+    if pending.services:
+        report("restarting", units=[service.unit for service in pending.services])
+        services.restart(pending.services, outdated, me)

@@ -1,0 +1,98 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the commands of a `[[release]]` table as its user, and passes on what they write."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import signal
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from farmd.base.errors import reason_and_file
+from farmd.base.files.handles import scoped
+from farmd.base.terminal import printable
+from farmd.config.shared_paths import ReleaseCommands
+
+_MOST_LINES = 1000
+_LONGEST_LINE = 500
+_READ_BYTES = 1 << 20
+_POLL_S = 0.1
+
+
+def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], None]) -> str:
+    """Run a shell command in the release's folder, and `show` each line. Returns how it has failed, or ""."""
+    try:
+        user = pwd.getpwnam(release.user)
+    except KeyError:
+        return f"there is no user {release.user}"
+    environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": release.path}
+    environment |= {"HOME": user.pw_dir, "USER": user.pw_name, "LOGNAME": user.pw_name}
+    # Not a pipe: a program that the command leaves running would keep that open.
+    with scoped(os.memfd_create("output")) as file:
+        try:
+            process = subprocess.Popen(
+                ["/bin/sh", "-ec", command],
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
+                cwd=release.path,
+                env=environment,
+                user=user.pw_uid,
+                group=user.pw_gid,
+                extra_groups=os.getgrouplist(user.pw_name, user.pw_gid),
+                start_new_session=True,
+            )
+        except OSError as error:
+            return f"it cannot be run: {reason_and_file(error)}"
+        output = _GrowingOutput(file, show)
+        until_s = time.monotonic() + release.timeout_s
+        while process.returncode is None and time.monotonic() < until_s:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(_POLL_S)
+            output.show_new_lines()
+        if is_late := process.returncode is None:
+            os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+        output.show_rest()
+    if is_late:
+        return f"it did not end within {release.timeout_s:g} s"
+    if process.returncode:
+        return f"exit status {process.returncode}" + (f": {output.last_line}" if output.last_line else "")
+    return ""
+
+
+class _GrowingOutput:
+    """Shows the first `_MOST_LINES` lines of a file that a program writes, and keeps the last one."""
+
+    def __init__(self, file: int, show: Callable[[str], None]) -> None:
+        self._file = file
+        self._show = show
+        self._offset = 0
+        self._begun = b""
+        self._count = 0
+        self.last_line = ""
+
+    def show_new_lines(self) -> None:
+        size = os.fstat(self._file).st_size
+        while self._offset < size and (more := os.pread(self._file, _READ_BYTES, self._offset)):
+            self._offset += len(more)
+            *lines, begun = (self._begun + more).replace(b"\r", b"\n").split(b"\n")
+            self._begun = begun[: 4 * _LONGEST_LINE]
+            for line in lines:
+                self._take(line)
+
+    def show_rest(self) -> None:
+        self.show_new_lines()
+        self._take(self._begun)
+        if self._count > _MOST_LINES:
+            self._show(f"and {self._count - _MOST_LINES:,} more lines")
+
+    def _take(self, line: bytes) -> None:
+        if text := printable(line.decode(errors="replace")[:_LONGEST_LINE]).rstrip():
+            self.last_line = text.strip()
+            self._count += 1
+            if self._count <= _MOST_LINES:
+                self._show(text)

@@ -1,0 +1,134 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the systemd services that run from a folder, and restarts them, so that they load its new files.
+
+A reload would not do. Node.js has none, and gunicorn's returns while the old workers still answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from fnmatch import fnmatch
+from pathlib import Path
+
+from farmd.base.errors import FarmError
+from farmd.base.terminal import printable
+from farmd.findings.catalogue.releases import RELEASE_DOES_NOT_START
+from farmd.host import cgroups, processes, systemd
+from farmd.model.rolling import START_S
+
+_NEVER = ("nginx", "openresty", "apache2", "httpd", "haproxy", "caddy", "*php*-fpm*", "farmd", "farm-*")
+"""These read a site's files for each request, or load them in the path's `reload_command`."""
+_SETTINGS = Path("/etc")
+"""A service that names a file there has its settings in it, and not its code."""
+_PROPERTIES = (
+    *("Id", "Type", "Transient", "ActiveState", "UnitFileState"),
+    *("MainPID", "ControlGroup", "WorkingDirectory", "ExecStart"),
+)
+_PATH = re.compile(r"(?<![\w./])/[^\s\0'\";:]+")
+_STAYS_S = 1.0
+"""A program that cannot load its code mostly ends within this time."""
+_POLL_S = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedService:
+    """A service that has code of a shared path in its memory."""
+
+    unit: str
+    listens: bool = False
+    """It has had a listening socket, so it has started when it has one again."""
+
+
+def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
+    """Return the services whose code is in one of `folders`, which lie in the shared path `top`. Raises FarmError."""
+    if not folders or top.is_relative_to(_SETTINGS) or not systemd.present():
+        return []
+    real_top = Path(os.path.realpath(top))
+    folders = [*folders, *(real_top / folder.relative_to(top) for folder in folders)]
+    found = []
+    for service in asyncio.run(systemd.services(_PROPERTIES)):
+        unit = service["Id"].removesuffix(".service")
+        if not _should_run(service) or any(fnmatch(unit, pattern) for pattern in _NEVER):
+            continue
+        places = [place for place in _places(service) if place.is_relative_to(top) or place.is_relative_to(real_top)]
+        if any(place.is_relative_to(folder) or folder.is_relative_to(place) for place in places for folder in folders):
+            found.append(LoadedService(unit, _listens(service["ControlGroup"])))
+    return found
+
+
+def _should_run(service: dict[str, str]) -> bool:
+    """Whether it runs for good, or would if its code worked. A job is left to finish: it may be this deployment's."""
+    if service["Type"] == "oneshot" or service["Transient"] == "yes":
+        return False
+    if service["ActiveState"] == "failed":
+        return service["UnitFileState"] == "enabled"
+    return service["ActiveState"] in ("active", "activating", "reloading")
+
+
+def _places(service: dict[str, str]) -> list[Path]:
+    """Return the paths that the unit and its main process name. Its children may be anybody's shell or job."""
+    texts = [service["WorkingDirectory"], service["ExecStart"]]
+    with suppress(OSError):
+        texts.append(os.readlink(f"/proc/{service['MainPID']}/cwd"))
+        texts.append(os.readlink(f"/proc/{service['MainPID']}/exe"))
+        texts.append(Path(f"/proc/{service['MainPID']}/cmdline").read_text(errors="replace"))
+    places = []
+    for text in texts:
+        for named in _PATH.findall(text):
+            places += [Path(named), Path(os.path.realpath(named))]
+    return places
+
+
+def _listens(cgroup: str) -> bool:
+    if not cgroup:
+        return False
+    return any(map(processes.listens, cgroups.processes_in(cgroups.mount() / cgroup.strip("/"))))
+
+
+def invocations(services: Sequence[LoadedService]) -> dict[str, str]:
+    """Return systemd's id of the last start of each unit. Raises FarmError."""
+    return {service.unit: asyncio.run(systemd.show(service.unit)).invocation for service in services}
+
+
+def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str) -> None:
+    """Restart the services that still have these `invocations`, and wait until all have started. Raises FarmError."""
+
+    async def restart_all() -> None:
+        restarts = (_restart(service, outdated[service.unit], me) for service in services)
+        for failure in await asyncio.gather(*restarts, return_exceptions=True):
+            if failure is not None:
+                raise failure
+
+    if services:
+        asyncio.run(restart_all())
+
+
+async def _restart(service: LoadedService, outdated: str, me: str) -> None:
+    unit = service.unit
+    try:
+        state = await systemd.show(unit)
+        if state.invocation == outdated or not state.runs:
+            await systemd.restart(unit)
+            state = await systemd.show(unit)
+    except FarmError as error:
+        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=printable(error.cause)) from error
+    if not (state.runs and await _comes_up(service, state)):
+        cause = await systemd.last_words(state.invocation) or "it has ended right after its start"
+        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=printable(cause))
+
+
+async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:
+    """Return False if it ends. One that is slow to listen is left to the module's checks."""
+    began_s = time.monotonic()
+    while not state.main_pid or processes.find(state.main_pid):
+        waited_s = time.monotonic() - began_s
+        if waited_s >= START_S or (waited_s >= _STAYS_S and (not service.listens or _listens(state.cgroup))):
+            return True
+        await asyncio.sleep(_POLL_S)
+    return False
