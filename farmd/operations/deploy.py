@@ -185,11 +185,9 @@ class _Rollout:
                 "error pages would have passed. HTTPS needs the site's access log: see `farmctl help own-service`"
             )
             yield Progress("judged", text, node, verdict, kind="warning")
-        elif verdict["is_conclusive"]:
-            yield Progress("judged", f"{node}: its {clients} fared no worse than the others'", node, verdict)
         else:
-            text = f"there was too little traffic to judge {node}, which had {clients}"
-            yield Progress("judged", text, node, verdict, kind="warning")
+            summary = f"{node}: {verdict.get('summary', '')}"
+            yield Progress("judged", summary, node, verdict, kind="progress" if verdict["is_conclusive"] else "warning")
 
     def _go_back(self) -> Steps[None]:
         """Revert the switched nodes, the last one first. The end of the release reverts those that fail here."""

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 from farmd.base.envelope import envelope
 from farmd.base.errors import error_from
 from farmd.base.phrases import counted, in_bytes, listed
-from farmd.base.terminal import printable
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry
@@ -105,7 +104,7 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             versions = listed([str(version) for version in values["versions"]])
             yield f"a migration ran for version {versions} of {path}, and a rollback does not undo that", "warning"
         case "command":
-            yield f"{node}: runs {values['key']} as {values['user']}: {printable(values['command'])}", "progress"
+            yield f"{node}: runs {values['key']} as {values['user']}", "progress"
         case "output":
             yield f"{node}:   {values['line']}", "progress"
         case "restarting":

@@ -65,7 +65,7 @@ def load(
     """Carry it all out, and stop at the first failure. Raises FarmError."""
 
     def run(key: str, command: str, release: ReleaseCommands) -> None:
-        report("command", key=key, command=command, user=release.user)
+        report("command", key=key, user=release.user)
         if cause := run_as_user(command, release, lambda line: report("output", line=line)):
             raise RELEASE_COMMAND_FAILED.error(key=key, path=release.path, me=me, cause=cause)
 
