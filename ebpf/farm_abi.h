@@ -362,7 +362,7 @@ union farm_wait_key {
 		__u32 since_us; // CLOCK_BOOTTIME; it wraps long after FARM_EXPIRY_US
 		__u16 tag;	// of the connection's hash; never 0
 		__u8 state;	// enum farm_wait_state
-		__u8 greeting;	// from a TLS handshake to the first answer: 1, or the last ticket's size in blocks
+		__u8 greeting;	// from a TLS handshake to the first answer: 1 to 3, or the last ticket's size in blocks
 	};
 };
 

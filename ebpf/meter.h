@@ -14,6 +14,7 @@ enum meter_constant {
 	FLIGHT_BYTES = 1 << 24, // sequence numbers that are further apart belong to different connections
 	NO_TICKET_YET = 1,	// see farm_wait_key.greeting
 	ONE_MORE_TICKET = 2,	// the client has sent data after what may have been the first of two
+	NO_MORE_TICKETS = 3,	// both have left
 };
 
 // A TCP segment or a UDP datagram, in either direction.
@@ -208,7 +209,7 @@ static __always_inline __u32 greeting_after_request(union farm_wait_key key)
 {
 	if (key.state != FARM_DOUBTFUL)
 		return key.greeting;
-	return key.greeting > ONE_MORE_TICKET ? ONE_MORE_TICKET : 0;
+	return key.greeting > NO_MORE_TICKETS ? ONE_MORE_TICKET : 0;
 }
 
 // Whether the client's next data surely expects an answer. Of a connection without a slot nothing is known.
@@ -230,7 +231,7 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 		farm_begin_wait(m, slot, FARM_IDLE, NO_TICKET_YET);
 	else if (content == CONTENT_DATA && takes_turns(slot, key))
 		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, greeting_after_request(key));
-	else if (content == CONTENT_DATA)
+	else if (content == CONTENT_DATA && !(is_stream(key) && may_be_pong(&m->data)))
 		farm_begin_wait(m, slot, FARM_MAY_WAIT, 0);
 	else if (is_stream(key))
 		farm_begin_wait(m, slot, key.state, 0);
@@ -343,11 +344,13 @@ __noinline __u64 farm_after_data(__u64 word, const struct payload *data, __u32 i
 	record = record_bytes(data);
 	if (key.state == FARM_WAITS_HELLO) {
 		key.state = FARM_GREETED;
-	} else if (key.greeting && may_be_ticket(record) && (data->bytes == record || data->bytes == 2 * record)) {
+	} else if (key.greeting && key.greeting != NO_MORE_TICKETS && may_be_ticket(record) &&
+		   (data->bytes == record || data->bytes == 2 * record)) {
 		// One such record may be the answer. Two of the same size are tickets.
 		int is_pair = data->bytes != record || key.greeting == record / TICKET_BLOCK_BYTES;
 
-		key.greeting = is_pair || key.greeting == ONE_MORE_TICKET ? NO_TICKET_YET : record / TICKET_BLOCK_BYTES;
+		key.greeting =
+		    is_pair || key.greeting == ONE_MORE_TICKET ? NO_MORE_TICKETS : record / TICKET_BLOCK_BYTES;
 		if (may_answer)
 			key.state = is_pair ? FARM_WAITS_ANSWER : FARM_DOUBTFUL;
 	} else if (may_answer) {
@@ -390,8 +393,9 @@ __noinline int farm_follow_data(const struct metered *m, struct farm_traffic *tr
 		if (is_long || is_unasked || (is_answer && status == HTTP_SWITCHING_PROTOCOLS))
 			next.state = FARM_STREAMING;
 		next.since_us = now_us;
-	} else if (next.state == FARM_DOUBTFUL && waited_us >= FARM_PAUSE_US) {
-		next.state = FARM_STREAMING; // tickets and control frames come at once, so this is a heartbeat
+	} else if (next.state == FARM_DOUBTFUL && waited_us >= FARM_PAUSE_US &&
+		   !is_among(GOAWAY_SIZES, m->data.bytes)) {
+		next.state = FARM_STREAMING; // tickets and other control frames come at once, so this is a heartbeat
 	}
 	if (next.word != key.word)
 		store_key(slot, next);

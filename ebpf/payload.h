@@ -24,11 +24,14 @@ enum payload_constant {
 	H2_RST_STREAM = 3, // the types of control frames go from this one to the next
 	H2_WINDOW_UPDATE = 8,
 	H2_CONTROL_BYTES = 64,
+	PONG_BYTES = 10, // of a WebSocket, with the four bytes that some servers put into their pings
+	TLS_PONG_BYTES = PONG_BYTES + 29,
 };
 
 // Sets of sizes, a bit for each. A record adds 22 bytes in TLS 1.3; in TLS 1.2, 29 with AES-GCM and 21 with ChaCha20.
 #define ENCRYPTED(sizes)   ((sizes) << 22 | (sizes) << 29 | (sizes) << 21)
 #define SETTINGS_ACK_SIZES (1ULL << H2_HEADER_BYTES | ENCRYPTED(1ULL << H2_HEADER_BYTES))
+#define GOAWAY_SIZES	   (1ULL << 17 | ENCRYPTED(1ULL << 17))
 // An alert; SETTINGS ACK; WINDOW_UPDATE or RST_STREAM; PING or GOAWAY; each of these three with a WINDOW_UPDATE.
 #define CONTROL_SIZES ENCRYPTED(1ULL << 2 | 1ULL << 9 | 1ULL << 13 | 1ULL << 17 | 1ULL << 22 | 1ULL << 26 | 1ULL << 30)
 
@@ -85,6 +88,14 @@ __noinline int farm_content_of(const struct payload *data)
 	    (is_among(CONTROL_SIZES, record) && is_among(CONTROL_SIZES | 1, data->bytes - record)))
 		return CONTENT_CONTROL;
 	return CONTENT_DATA;
+}
+
+// Whether the data may be a WebSocket's answer to a heartbeat. No browser's request is as short.
+static __always_inline int may_be_pong(const struct payload *data)
+{
+	if (data->head[0] == TLS_DATA)
+		return data->bytes <= TLS_PONG_BYTES;
+	return data->bytes <= PONG_BYTES && data->head[0] & data->head[1] & 0x80; // the bits FIN and MASK
 }
 
 // Whether the data has the size of TLS 1.3's Finished, which some clients send without a ChangeCipherSpec.

@@ -420,6 +420,32 @@ def test_tls_handshakes_and_tickets_are_no_answers(node, pem, newest, tickets, i
     assert node.count("waiting", "answers") == (0, 1)
 
 
+def test_a_quiet_websocket_waits_for_nothing_but_a_slow_request_does_after_goaway(node):
+    def opened():
+        client, server = node.pair()
+        say(client, server, record(22, 517))
+        say(server, client, record(22, 821))
+        say(client, server, record(20, 80))
+        for _ in range(2):
+            say(server, client, record(23, 271))
+        say(client, server, record(23, 300))
+        address, port = client.getsockname()
+        return client, server, ClientConnection(ip_address(address), port, ip_address(VIP4), 80)
+
+    client, server, websocket = opened()
+    slow_client, slow_server, slow = opened()
+    say(server, client, record(23, 287))  # The answer 101 has the size of a ticket.
+    assert node.meter.wait_of(KEY, websocket) is ClientWait.NONE
+    time.sleep(PAUSE_S)
+
+    say(server, client, record(23, 24))
+    say(client, server, record(23, 28))
+    say(slow_server, slow_client, record(23, 39))
+
+    assert node.meter.wait_of(KEY, websocket) is ClientWait.NONE
+    assert node.meter.wait_of(KEY, slow) is ClientWait.MAYBE
+
+
 def test_a_request_between_two_tickets_is_not_answered_by_the_second(node):
     client, server = node.pair()
     say(client, server, record(22, 517))

@@ -29,7 +29,7 @@ const server = require("http").createServer((request, response) => {
   const order = new URL(request.url, "http://shop").searchParams.get("order");
   request.resume().on("end", () => {
     if (order) fs.writeFileSync(`orders/${order}.${process.hrtime.bigint()}`, "ordered");
-    response.setHeader("Farm-Release", "RELEASE").end("node");
+    response.writeHead(200, { "Farm-Release": "RELEASE", "Content-Length": 4 }).end("node");
   });
 });
 setTimeout(() => server.listen(3000, "127.0.0.1"), 2000);
