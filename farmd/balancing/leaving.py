@@ -7,6 +7,7 @@ download breaks. So a connection goes between two requests, or when its request 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.balancing.tallies import HANGS, Symptom
@@ -16,6 +17,8 @@ _HANG_MS = 1000
 _PATIENCE_MS = 10_000
 _ROLL_SILENCE_MS = 3000
 _REST_MS = 500
+_TRICKLE_S = 2.0
+_TRICKLE_BYTES = 1024
 _SMALL_ANSWER_BYTES = 2048
 """An error page fits. Clients delay their acknowledgement, so a busy connection is never without one under way."""
 
@@ -53,6 +56,20 @@ def may_reset(reason: LeaveReason, socket: SocketActivity, wait: ClientWait) -> 
         case _ if is_idle:
             return True
     return socket.silence_ms >= (_HANG_MS if reason is LeaveReason.HANGS else _PATIENCE_MS)
+
+
+@dataclass(slots=True)
+class Trickle:
+    """Tells one connection's heartbeats and events, which never end, from an answer that is under way."""
+
+    since_s: float
+    sent_bytes: int
+
+    def may_reset(self, socket: SocketActivity, wait: ClientWait, now_s: float) -> bool:
+        """Return whether it has carried next to nothing for a while, and no request of it has waited."""
+        if wait is not ClientWait.NONE or socket.sent_bytes - self.sent_bytes > _TRICKLE_BYTES:
+            self.since_s, self.sent_bytes = now_s, socket.sent_bytes
+        return now_s - self.since_s >= _TRICKLE_S and is_at_rest(socket, wait)
 
 
 def is_at_rest(socket: SocketActivity, wait: ClientWait) -> bool:

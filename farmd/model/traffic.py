@@ -122,6 +122,8 @@ class SocketActivity:
     unread_bytes: int = 0
     unacknowledged_bytes: int = 0
     is_accepted: bool = True
+    sent_bytes: int = 0
+    """All that the client has acknowledged."""
 
     @property
     def silence_ms(self) -> int:

@@ -421,8 +421,10 @@ def test_tls_handshakes_and_tickets_are_no_answers(node, pem, newest, tickets, i
 
 
 def test_a_quiet_websocket_waits_for_nothing_but_a_slow_request_does_after_goaway(node):
+    listener = node.listen()
+
     def opened():
-        client, server = node.pair()
+        client, server = node.connect(), node.keep(listener.accept()[0])
         say(client, server, record(22, 517))
         say(server, client, record(22, 821))
         say(client, server, record(20, 80))

@@ -30,7 +30,7 @@ from tests.support.reference_site import failed
 pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
 
 NAMES = (f"r{number}" for number in itertools.count(2))
-SAID = "/root/said"
+SAID = "/run/said"
 LAST_TURN = "node 3 of 3"
 OPERATIONS = "good broken rollback broken hung_up broken killed interrupted broken piped"
 COMMANDS = """

@@ -19,13 +19,13 @@ NODES = ("node1", "node2")
 MODULE = "/etc/farmd/modules/nginx/module.toml"
 # The lab has no index of packages. So each new venv gets Debian's Django and gunicorn from a wheel that names them.
 PROJECT = r"""
-mkdir -p /root/shop /tmp/wheel/debian-1.dist-info; cd /tmp/wheel
+mkdir -p /opt/shop /tmp/wheel/debian-1.dist-info; cd /tmp/wheel
 echo /usr/lib/python3/dist-packages >debian.pth
 printf 'Metadata-Version: 2.1\nName: debian\nVersion: 1\n' >debian-1.dist-info/METADATA
 printf 'Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n' >debian-1.dist-info/WHEEL
 printf '[console_scripts]\ngunicorn = gunicorn.app.wsgiapp:run\n' >debian-1.dist-info/entry_points.txt
-touch debian-1.dist-info/RECORD; python3 -m zipfile -c /root/shop/debian-1-py3-none-any.whl *
-cd /root/shop; django-admin startproject shop .
+touch debian-1.dist-info/RECORD; python3 -m zipfile -c /opt/shop/debian-1-py3-none-any.whl *
+cd /opt/shop; django-admin startproject shop .
 printf -- '--no-index\n./debian-1-py3-none-any.whl\n' >requirements.txt
 cat >>shop/settings.py <<END
 ALLOWED_HOSTS, STATIC_ROOT = ["shop.example.com"], BASE_DIR / "staticfiles"
@@ -51,7 +51,7 @@ def test_a_project_is_pushed_migrated_refused_and_rolled_back(make_servers, pack
 
     def push(change):
         pushed = recipe(GUIDE, "git push").replace("root@192.0.2.11:", "")
-        return type_in(lab, "node1", f"cd /root/shop; {change}; git commit -qam next --allow-empty; {pushed}")
+        return type_in(lab, "node1", f"cd /opt/shop; {change}; git commit -qam next --allow-empty; {pushed}")
 
     def pages(path="/"):
         return {sh(lab, node, f"curl -fsS -H 'Host: shop.example.com' http://{VIP}{path}") for node in NODES}

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from math import inf
 from time import thread_time
 
-from farmd.balancing.leaving import LeaveReason, is_at_rest, may_reset
+from farmd.balancing.leaving import LeaveReason, Trickle, is_at_rest, may_reset
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
 from farmd.cluster.engine.report import EngineReport
@@ -55,6 +55,8 @@ class _Departure:
     goodbye_s: float = -inf
     has_said_goodbye: bool = False
     streams: set[bytes] = field(default_factory=set)
+    trickles: dict[bytes, Trickle] = field(default_factory=dict)
+    """By cookie, during a roll."""
     has_told_of_streams: bool = False
     failing_since_s: float = inf
     resets: int = 0
@@ -127,8 +129,10 @@ class KeptConnections(Controller):
             await self._say_goodbye(group, kept, now_s)
             if report.view is not None and self._config.me.id in report.view.drained:
                 self._find_streams(group, kept, now_s)
+            for socket in kept if reason is LeaveReason.ROLL else ():
+                departure.trickles.setdefault(socket.connection.cookie, Trickle(now_s, socket.activity.sent_bytes))
             if reason is not LeaveReason.PLANNED and kept and now_s - departure.goodbye_s >= _GOODBYE_S:
-                departure.resets += await asyncio.to_thread(self._reset, reason, kept)
+                departure.resets += await asyncio.to_thread(self._reset, reason, kept, departure.trickles, now_s)
             if kept and 0 <= now_s - departure.failing_since_s < _HURRY_S:
                 is_hurried = True
             else:
@@ -216,11 +220,17 @@ class KeptConnections(Controller):
             text = f"{what}. The drain does not wait for them; they end with the application, or at drain_deadline_s"
             self._emit(EventType.CONNECTIONS_STAY, text, {"group": name, "count": len(kept)})
 
-    def _reset(self, reason: LeaveReason, kept: list[ClientSocket]) -> int:
+    def _reset(
+        self, reason: LeaveReason, kept: list[ClientSocket], trickles: Mapping[bytes, Trickle], now_s: float
+    ) -> int:
         def are_due() -> Iterator[Connection]:
             """One by one, so that the meter's word is only microseconds old at the reset."""
             for socket in kept:
-                if may_reset(reason, socket.activity, self._meter.wait_of(self._hash_key, socket.ends)):
+                wait = self._meter.wait_of(self._hash_key, socket.ends)
+                trickle = trickles.get(socket.connection.cookie)
+                if may_reset(reason, socket.activity, wait) or (
+                    trickle and trickle.may_reset(socket.activity, wait, now_s)
+                ):
                     self._meter.forget(self._hash_key, socket.ends)
                     yield socket.connection
 

@@ -18,8 +18,9 @@ _QUERY = struct.pack("=3xB48xI4x", 1 << _INET_DIAG_INFO - 1, _STATES)
 """`struct inet_diag_req`: extensions and states."""
 _SOCKET = struct.Struct("=3xB52xII4xI")
 """`struct inet_diag_msg`: retransmissions, the bytes in both queues, and the inode."""
-_AGES = struct.Struct("=44xI4xI")
-"""`struct tcp_info`: the milliseconds since data was last sent, and last received. Both begin with the connection."""
+_INFO = struct.Struct("=44xI4xI64xQ")
+"""`struct tcp_info`: the milliseconds since data was last sent and last received, or else since the connection began;
+and the bytes acknowledged."""
 
 
 def activities(addresses: Collection[Address], *, only_unread: bool = False) -> dict[Connection, SocketActivity]:
@@ -36,10 +37,11 @@ def activities(addresses: Collection[Address], *, only_unread: bool = False) -> 
         if (connection := reader.read(data, start)) is None:
             continue
         if info := dumps.fields(data, start + _SOCKET.size, end).get(_INET_DIAG_INFO):
-            sent_ms, received_ms = _AGES.unpack_from(info)
+            sent_ms, received_ms, sent_bytes = _INFO.unpack_from(info)
             if connection.state is sockets.SocketState.CLOSE_WAIT:
                 unread_bytes = 0  # The FIN counts as a byte, and the client wants nothing read any more.
-            found[connection] = SocketActivity(sent_ms, received_ms, unread_bytes, unacknowledged_bytes, bool(inode))
+            queues = (unread_bytes, unacknowledged_bytes)
+            found[connection] = SocketActivity(sent_ms, received_ms, *queues, bool(inode), sent_bytes)
         elif not only_unread:  # It is half-open. The SYN-ACK is repeated after 1 s, 3 s, 7 s and so on.
             silence_ms = 1000 * (2**retransmissions - 1)
             found[connection] = SocketActivity(silence_ms, silence_ms + 1)

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from farmd.balancing.leaving import LeaveReason, is_at_rest, leave_reason, may_reset
+from farmd.balancing.leaving import LeaveReason, Trickle, is_at_rest, leave_reason, may_reset
 from farmd.balancing.tallies import Symptom
 from farmd.host.net.socket_activity import activities
 from farmd.model.traffic import ClientWait, SocketActivity
@@ -69,6 +69,30 @@ def test_a_stalled_download_is_never_reset(listener):
 def test_a_connection_is_reset_between_requests_or_when_it_hangs(sent_ms, received_ms, wait, reasons):
     found = SocketActivity(sent_ms, received_ms)
     assert {reason for reason in LeaveReason if may_reset(reason, found, wait)} == reasons
+
+
+@pytest.mark.parametrize(
+    ("bytes_a_second", "waits_s", "reset_at_s"),
+    [(30, 0, 2), (10_000, 0, None), (30, 5, 7)],
+    ids=["events", "a slow download", "a slow answer that begins with a little"],
+)
+def test_a_roll_waits_for_no_trickle(bytes_a_second, waits_s, reset_at_s):
+    trickle = Trickle(0, 0)
+
+    def may_go(now_s):
+        found = SocketActivity(600, 60_000, sent_bytes=bytes_a_second * now_s)
+        return trickle.may_reset(found, ClientWait.SURE if now_s <= waits_s else ClientWait.NONE, now_s)
+
+    assert next(filter(may_go, range(30)), None) == reset_at_s
+
+
+def test_the_kernel_counts_what_was_sent(listener):
+    with socket.create_connection(listener.getsockname()) as client, listener.accept()[0] as server:
+        server.send(bytes(700))
+        client.recv(700)
+        client.send(b"?")
+        server.recv(1)
+        assert activity(listener).sent_bytes == 700
 
 
 def test_a_node_hangs_only_if_its_queue_does_not_move():
