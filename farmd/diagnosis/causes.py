@@ -148,7 +148,14 @@ class CauseFinder:
         def unlikeliness(fault: Fault) -> tuple[bool, ...]:
             first = fault.first
             is_known = first.code in links.WITHOUT_CLIENTS | links.WITHOUT_REPLICA | links.UNSERVED
-            return not first.reach, not is_known, first.code in links.PLANNED, not first.subject.services
+            is_taking_over = bool(pair) and first.code in links.UNWELL  # So it looks, if the other node is away.
+            return (
+                not first.reach,
+                not is_known,
+                first.code in links.PLANNED,
+                is_taking_over,
+                not first.subject.services,
+            )
 
         likely = [fault for fault in faults if fault.impact is not Impact.WARNING and may_stop(fault)]
         if not likely:

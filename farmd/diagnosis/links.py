@@ -110,8 +110,8 @@ TURNED_OFF = AWAY | TAKEN_OUT | codes(
     traffic.ROLL_UNDER_WAY, health.MODULE_STOPPED, updates.APPLICATION_UPDATING, modules.MODULE_FAILED
 )
 """People may stop an application on a node that they have drained."""
-_UNWELL = codes(modules.MODULE_WAITS, modules.MODULE_NOT_SERVING)
-NOT_RUNNING = TURNED_OFF | _UNWELL | codes(health.SERVICE_STOPPED, modules.STANDBY_STOPPED)
+UNWELL = codes(modules.MODULE_WAITS, modules.MODULE_NOT_SERVING)
+NOT_RUNNING = TURNED_OFF | UNWELL | codes(health.SERVICE_STOPPED, modules.STANDBY_STOPPED)
 _CLOSED = codes(host.PORT_CLOSED, probes.WRONG_SOURCE, probes.ROUTER_UNREACHABLE, probes.NETWORK_SPLIT)
 _DEAF = codes(traffic.NO_LISTENER, probes.FLOATING_SERVICE_ENDED)
 NOT_ANSWERING = NOT_RUNNING | ISOLATED | _CLOSED | _DEAF | codes(traffic.NETWORK_CUT_OFF, network.VIP_CLAIMED)
@@ -129,7 +129,10 @@ LINKS = (
     # Nodes
     CausalLink(codes(traffic.FARMD_STOPPED, mirrors.VOTER_UNREACHABLE), codes(members.NODE_FAILED), is_repetition=True),
     CausalLink(codes(members.NO_LEASE), codes(members.FARM_NOT_STARTED), is_repetition=True),
-    CausalLink(codes(traffic.FARMD_STOPPED), TAKEN_OUT),
+    CausalLink(codes(members.NODE_FAILED), codes(members.NODE_LEFT)),  # Not all nodes need have heard it leave.
+    CausalLink(codes(members.NODE_UNSEEN), codes(members.NODE_FAILED, members.NODE_LEFT)),
+    CausalLink(codes(traffic.FARMD_STOPPED), TAKEN_OUT | codes(members.NODE_UNSEEN)),
+    CausalLink(codes(configuration.REVISION_NOT_TAKEN, modules.OLD_APPLICATION_RUNS), AWAY),
     CausalLink(codes(members.NODE_UNREACHABLE), ISOLATED),
     CausalLink(codes(members.NODE_JOINING, members.NODE_DRAINED), codes(members.NODE_LEAVING)),
     CausalLink(codes(members.NODE_JOINING), KEPT_OUT),
@@ -160,7 +163,7 @@ LINKS = (
         modules.STANDBY_LACKS_OWNER, modules.LINKED_DATA_MISSING, modules.SETTINGS_INVALID,
         footprint.STANDBY_SETTINGS_DIFFER, ocf.AGENT_UNFIT,
     )),
-    CausalLink(_UNWELL, TURNED_OFF | WITHOUT_REPLICA | _UNREPLICATED | codes(
+    CausalLink(UNWELL, TURNED_OFF | WITHOUT_REPLICA | _UNREPLICATED | codes(
         sync.SYNC_PATH_LOST, modules.ROUTE_NOT_SET, modules.OLD_APPLICATION_RUNS, ocf.ROUTE_UNCONFIRMED,
         traffic.NETWORK_CUT_OFF,
     )),
@@ -181,7 +184,7 @@ LINKS = (
     ), is_repetition=True),
 )
 
-OF_AN_OUTAGE = _UNWELL | _UNREPLICATED | codes(
+OF_AN_OUTAGE = UNWELL | _UNREPLICATED | codes(
     members.NODE_FAILED, members.NODE_UNSEEN, members.NO_SPARE_VOTE, members.VOTERS_CHANGING, members.NO_LEASE,
     members.WAITS_AFTER_BOOT, members.FARM_NOT_STARTED, mirrors.VOTER_IS_NEW, mirrors.VOTER_UNUSABLE,
     mirrors.REGISTERS_NOT_COPIED, mirrors.SPLIT_BRAIN, recovery.RESTORE_UNFINISHED, agent.PEER_LOST, agent.STEPPED_DOWN,

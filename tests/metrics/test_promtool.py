@@ -11,10 +11,12 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import Metric
 
+from farmd.diagnosis import diagnose
 from farmd.diagnosis.links import STANDBY_BEHIND
-from farmd.metrics.families import families
+from farmd.metrics.families import _cause_labels, families
 from tests.metrics.running import FILES, promtool
 from tests.servers.documents import recipe
+from tests.support.diagnosing import recorded
 from tests.unit.metrics.test_families import NODE, everything
 
 HERE = Path(__file__).parent
@@ -113,6 +115,40 @@ def test_one_alert_fires_at_its_time_and_stays_the_only_one(alert, after_s, inpu
         {"expr": firing, "eval_time": f"{at_s}s", "exp_samples": expected}
         for at_s, expected in ((after_s - step_s, []), (after_s, it), (after_s + 240, it))
     ]
+    ask(inputs, questions, step_s, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("fault", "alert"),
+    [
+        ("port-closed-everywhere", "FarmServiceDown"),
+        ("ports-closed-on-one-node", "FarmServiceAtRisk"),
+        ("dead-application", "FarmApplicationGone"),
+        ("node-cut-off", "FarmMemberDown"),
+        ("errors-everywhere", "FarmServiceDown"),
+        ("errors-on-one-node", "FarmServiceAtRisk"),
+        ("slow-node", "FarmNodeSlow"),
+        ("check-fails-everywhere", "FarmModuleSick"),
+        ("mirror-cut", "FarmMirrorNotInSync"),
+        ("mirror-port-blocked", "FarmMirrorNotInSync"),
+        ("takeover", "FarmServiceDown"),
+        ("dead-primary", "FarmMemberDown"),
+        ("stale-replica", "FarmServiceDown"),
+        *((work, None) for work in ("rolling-restart", "deployment", "module-stopped", "standby-drained", "node-left")),
+        ("drain-and-dead-application", None),
+    ],
+)
+def test_a_recorded_fault_gives_one_alert_and_planned_work_none(fault, alert, tmp_path) -> None:
+    names = ("impact", "code", "member", "service", "runbook")
+    labels = set(_cause_labels(diagnose(*recorded(fault)).causes))
+    inputs = [*ONE, *(series("farm_cause", **dict(zip(names, map(str, values), strict=True))) for values in labels)]
+    fired = [{"labels": f'{{alertname="{alert}"}}', "value": 1}] if alert else []
+    firing = 'count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1d]))'
+    ask(inputs, [{"expr": firing, "eval_time": "12m", "exp_samples": fired}], 15, tmp_path)
+
+
+def ask(inputs, questions, step_s, tmp_path):
+    """Fail unless the shipped alerts give the expected answers."""
     rules = tmp_path / "alerts.yml"  # promtool has one interval for all groups.
     rules.write_text((FILES / "farm-alerts.yml").read_text().replace("    interval: 5s\n", ""))
     tests = [{"interval": "1m", "input_series": inputs, "promql_expr_test": questions}]

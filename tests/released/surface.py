@@ -21,6 +21,7 @@ from farmd.cli.command_line import build
 from farmd.config.farm.schema import FarmFile
 from farmd.config.mirror.schema import MirrorFile
 from farmd.config.module.schema import ModuleFile
+from farmd.findings.catalogue import kinds_by_code
 
 PACKAGE = Path(__file__).parents[2] / "farmd"
 PUBLIC_MODULES = ("farmd.client", "farmd.base.errors", "farmd.model.errors", "farmd.model.answers", "farmd.lab.lab")
@@ -100,6 +101,7 @@ def python_names(*, with_imported: bool) -> Iterator[str]:
 def names(*, with_imported: bool) -> set[str]:
     """`with_imported`: also the Python names that a public module only imports, as it does for an alias."""
     found = {*commands(), *literals(), *python_names(with_imported=with_imported)}
+    found.update(f"finding {code}" for code in kinds_by_code())
     for file, shape in (("farm.toml", FarmFile), ("module.toml", ModuleFile), ("mirror.toml", MirrorFile)):
         found.update(settings(shape, f"setting {file} "))
     return found

@@ -25,7 +25,7 @@ def offered():
 def test_every_released_name_is_still_offered(release, offered):
     released = set(release.read_text().splitlines())
 
-    assert {name.split()[0] for name in released} == {
+    assert {name.split()[0] for name in released} - {"finding"} == {
         "command",
         "flag",
         "route",
@@ -36,6 +36,13 @@ def test_every_released_name_is_still_offered(release, offered):
         "key",
     }
     assert sorted(released - offered) == []
+
+
+def test_every_code_of_a_finding_in_release_8c51dd8b_is_still_offered(offered):
+    """The lists of later releases have their codes."""
+    released = Path(__file__).with_name("findings-8c51dd8b.txt").read_text().split()
+
+    assert [code for code in released if f"finding {code}" not in offered] == []
 
 
 @pytest.mark.parametrize(("code", "kind"), [("refused", first_errors.Refused), ("config", client.RemoteError)])

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Diagnoses a staged cluster, as each of its nodes would."""
+"""Diagnoses a staged cluster as each of its nodes would, and reads recorded faults."""
+
+import json
+import lzma
+from functools import cache
+from pathlib import Path
 
 from farmd.diagnosis import diagnose, nodes_to_ask
 
@@ -18,3 +23,13 @@ def causes(cluster):
 
 def report(cluster, node, *findings):
     cluster.said[node]["problems"] += [finding.as_problem() for finding in findings]
+
+
+def recorded(fault):
+    """One node's status and those of the others, from a lab with real programs. They have no key `subject`."""
+    return json.loads(_recordings())[fault]
+
+
+@cache
+def _recordings():
+    return lzma.decompress(Path(__file__).with_name("faults.json.xz").read_bytes())

@@ -131,11 +131,16 @@ def _problems(reading: TopReading, width: int) -> list[Text]:
 
 
 def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
-    """Return the gravest cause with its remedy, and a line for each of the others."""
+    """Return the gravest cause with its remedy, and as much of each of the others as fits."""
     causes = reading.seen.causes
-    others = [line for one in causes[1:] for line in _cause(one, width, 1)]
-    others += [line for gap in reading.gaps for line in _wrapped(gap, "?", "bold yellow", width, 1)]
-    lines = [*_cause(causes[0], width, 3), *_remedy(causes[0], width, 2)][: room - 1] if causes else []
+    gaps = [line for gap in reading.gaps for line in _wrapped(gap, "?", "bold yellow", width, 1)]
+    lines = _cause(causes[0], width, 3) if causes else []
+    for most in (3, 2, 1):
+        others = [line for cause in causes[1:] for line in _cause(cause, width, most)] + gaps
+        if len(lines) + len(others) < room:
+            break
+    lines += _remedy(causes[0], width, 2 if len(lines) + len(others) + 2 <= room else 1) if causes else []
+    del lines[room - bool(others) :]
     if len(lines) + len(others) > room:
         kept = room - len(lines) - 1
         others[kept:] = [Text(f"   {counted(len(others) - kept, 'more problem')}: press p", "yellow")]
@@ -145,7 +150,9 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
 def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
     mark, style = _MARKS[cause.impact]
     title = " on ".join(filter(None, (cause.code, some_of(cause.nodes, 3))))
-    lines = _wrapped(f"{title}: {cause.problem['text']}", mark, style, width, most)
+    lines = _wrapped(f"{title}: {cause.text}", mark, style, width)
+    if most and len(lines) > most:  # The table has the code, too. Only the text says what is wrong.
+        return _wrapped(cause.text, mark, style, width, most)
     lines[0].stylize(style, 3, 3 + len(title))
     return lines
 
