@@ -112,11 +112,8 @@ class CauseFinder:
             return Subject(subject.nodes)
         if observation.code in links.STANDBY_BEHIND and cluster and (pair := cluster.pair_of(subject)):
             primaries = cluster.services[subject.services[0]].nodes
-            absent = [
-                member["name"]
-                for member in cluster.view["members"]
-                if member["state"] in (*SILENT, MemberState.JOINING)
-            ]
+            members = cluster.view["members"]
+            absent = [member["name"] for member in members if member["state"] in (*SILENT, MemberState.JOINING)]
             if primaries and (standbys := [node for node in pair if node not in primaries] or absent):
                 return Subject(tuple(standbys), subject.services)
         return subject
@@ -147,15 +144,9 @@ class CauseFinder:
 
         def unlikeliness(fault: Fault) -> tuple[bool, ...]:
             first = fault.first
-            is_known = first.code in links.WITHOUT_CLIENTS | links.WITHOUT_REPLICA | links.UNSERVED
+            is_remote, is_planned = first.code not in links.STOPPING, first.code in links.PLANNED
             is_taking_over = bool(pair) and first.code in links.UNWELL  # So it looks, if the other node is away.
-            return (
-                not first.reach,
-                not is_known,
-                first.code in links.PLANNED,
-                is_taking_over,
-                not first.subject.services,
-            )
+            return not first.reach, is_remote, is_planned, is_taking_over, not first.subject.services
 
         likely = [fault for fault in faults if fault.impact is not Impact.WARNING and may_stop(fault)]
         if not likely:

@@ -54,12 +54,8 @@ def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) 
             if everything.services:  # As after `farmctl restore`.
                 yield replace(unstarted, reach=everything)
         elif all(problem.code for problem in problems):  # Release 80bd2e1d sends no codes.
-            found = recovery.NO_QUORUM(left=list(statuses), away=away)
-            reported = next((problem for problem in problems if problem.is_a(NO_LEASE)), None)
-            if reported:  # Its action is the console's button.
-                found = found.kind.variant(action=reported.problem.get("order", ""))(
-                    **{**reported.values, **found.values}
-                )
+            action = next((problem.problem.get("order", "") for problem in problems if problem.is_a(NO_LEASE)), "")
+            found = recovery.NO_QUORUM.variant(action=action)(left=list(statuses), away=away)
             yield ObservedFinding.of(found, *statuses, reach=everything)
     elif voters := _voters_without_records(view, statuses):
         yield ObservedFinding.of(recovery.VOTES_LOST(voters=voters, absent=away), *voters, reach=everything)
@@ -98,9 +94,8 @@ def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]
 def _why_no_primary(pair: PairLeft) -> FindingKind | None:
     """Return the cause; None if the nodes' own problems say it better."""
     contents = {replica.content for replica in pair.replicas}
-    if ReplicaContent.UNKNOWN in contents or any(
-        replica.is_connected == bool(pair.absent) for replica in pair.replicas
-    ):
+    is_unsettled = any(replica.is_connected == bool(pair.absent) for replica in pair.replicas)
+    if ReplicaContent.UNKNOWN in contents or is_unsettled:
         return None
     if any(replica.mirror.get("barred") or replica.mirror.get("has_disk_trouble") for replica in pair.replicas):
         return None

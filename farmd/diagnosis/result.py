@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from farmd.compat.stories import completed_story
 from farmd.diagnosis import rules
-from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, is_explained, read_cluster, view_of
+from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, read_cluster, view_of
 from farmd.diagnosis.table import ServiceRow, service_table
 from farmd.diagnosis.verdict import HealthJudge, ServiceState, ServiceVerdict
 from farmd.diagnosis.wording import ProblemCause, Wording, summary
@@ -93,7 +93,7 @@ def diagnose(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None =
     observed = rules.all_problems(cluster)
     suspects = [*observed, *rules.stopped_modules(cluster)]
     stand_in = _cause_finder(suspects, cluster).stand_in if suspects else lambda observation: observation
-    judge = HealthJudge(cluster, observed, [] if is_explained(status) else list(rules.not_serving(cluster)), stand_in)
+    judge = HealthJudge(cluster, observed, list(rules.not_serving(cluster)), stand_in)
     reasons = judge.reasons()
     judged = {service: judge.judge(serving) for service, serving in cluster.services.items()}
     down = [service for service, (state, _, _) in judged.items() if state is ServiceState.DOWN]

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
+from farmd.diagnosis.cluster import AskedCluster, ObservedFinding, is_explained
 from farmd.findings.catalogue import health
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, ROLL_ELSEWHERE
@@ -29,11 +29,12 @@ def all_problems(cluster: AskedCluster) -> list[ObservedFinding]:
     for service in cluster.unserved if cluster.is_complete else ():
         own = [problem for problem in found if service.name in problem.subject.services]
         if not service.is_stopped:
-            found = [_with_all_nodes(problem, own) if problem in own else problem for problem in found]
+            closed = [problem for problem in own if problem.is_a(NO_LISTENER) and "since" in problem.values]
+            found = [_with_all_nodes(problem, closed) if problem in closed else problem for problem in found]
         elif service.modules and any(problem.is_error for problem in own):
             found.append(ObservedFinding.of(health.SERVICE_STOPPED(module=service.name), *service.modules))
     found.sort(key=lambda problem: not problem.is_error)
-    if not (found and cluster.view["farm"]):
+    if not found or is_explained(cluster.view):
         return found
     from farmd.diagnosis.outages import lasting_outages  # Seldom needed.
 
@@ -50,7 +51,7 @@ def stopped_modules(cluster: AskedCluster) -> Iterator[ObservedFinding]:
 
 def not_serving(cluster: AskedCluster) -> Iterator[ObservedFinding]:
     """Yield the mirrors, rules and nodes that do not serve. This goes by fields, which every release has."""
-    for node, status in cluster.statuses.items():
+    for node, status in () if is_explained(cluster.view) else cluster.statuses.items():
         yield from (replace(ObservedFinding.of(finding, node), reporter=node) for finding in _not_serving(status))
 
 
@@ -74,14 +75,10 @@ def _assumed_turns(cluster: AskedCluster) -> Iterator[ObservedFinding]:
                 yield ObservedFinding.of(ROLL_ELSEWHERE(**roll, server=away.pop()))
 
 
-def _with_all_nodes(problem: ObservedFinding, of_service: Sequence[ObservedFinding]) -> ObservedFinding:
-    """If a node lacks a listener for a service that is down, name all that do. One node knows only of itself."""
-    closed = [other for other in of_service if other.is_a(NO_LISTENER) and "since" in other.values]
-    if problem not in closed:
-        return problem
-    since = {
-        other.reporter: other.values["since"] for other in closed if other.subject.resource == problem.subject.resource
-    }
+def _with_all_nodes(problem: ObservedFinding, closed: Sequence[ObservedFinding]) -> ObservedFinding:
+    """Name all nodes that lack the same listener of a service that is down. Each knows only of itself."""
+    alike = (other for other in closed if other.subject.resource == problem.subject.resource)
+    since = {other.reporter: other.values["since"] for other in alike}
     finding = NO_LISTENER_ANYWHERE(**{**problem.values, "serving": list(since), "since": max(since.values())})
     return replace(problem, problem=finding.as_problem() | {"next_step": problem.problem["next_step"]})
 

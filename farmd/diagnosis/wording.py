@@ -76,13 +76,13 @@ class Wording:
     def merge(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
         """Return the problems that tell of `observations`, each once, and say which nodes report them."""
         observations = list(observations)
-        equal: dict[tuple[str, str], list[ObservedFinding]] = {}
+        equal: dict[tuple[object, ...], list[ObservedFinding]] = {}
         for observation in observations:
             if observation not in self._problems:
                 name = re.compile(rf"(?<![\w-]){re.escape(_server(observation))}(?![\w-])")
                 # Two replicas may each need another command.
                 sentences = name.sub("", self._text(observation)), name.sub("", observation.problem["next_step"])
-                equal.setdefault(sentences, []).append(observation)
+                equal.setdefault((observation.code, observation.is_error, *sentences), []).append(observation)
         for alike in equal.values():
             self._problems |= dict.fromkeys(alike, self._as_one(alike))
         return self.of_all(observations)
@@ -95,9 +95,9 @@ class Wording:
 
     def of_all(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
         """Return the problems that tell of `observations`, each once."""
-        problems: dict[tuple[str, str], ProblemData] = {}
+        problems: dict[tuple[object, ...], ProblemData] = {}
         for problem in map(self.of, observations):
-            problems.setdefault((problem["text"], problem["next_step"]), problem)
+            problems.setdefault((problem.get("code"), problem["text"], problem["next_step"]), problem)
         return list(problems.values())
 
     def remedy(self, reason: ObservedFinding, problems: Sequence[ProblemData]) -> str:

@@ -39,6 +39,7 @@ def test_no_link_leads_back_to_its_effect():
 
 def test_of_any_two_problems_of_a_node_both_are_causes_unless_a_link_joins_them():
     status = Cluster().said["node2"] | {"pairs": {}, "modules": [], "mirrors": [], "rules": []}
+    status["members"] = [status["members"][1] | {"groups": []}]
     problems = [kind(module="website").as_problem() for kind in PROBLEMS if not kind.explains_all]
     wrong = []
     for first, second in combinations(problems, 2):

@@ -5,7 +5,7 @@ import pytest
 
 from farmd.diagnosis import ClusterDiagnosis, diagnose
 from farmd.diagnosis.wording import SUMMARY_CHARACTERS
-from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER
+from farmd.findings.catalogue.members import NO_SPARE_VOTE, NO_TIEBREAKER, NODE_REMOVED
 from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
@@ -153,3 +153,11 @@ def test_what_people_have_written_reaches_no_terminal_as_a_command():
     health, _ = judge(cluster)
     assert [cause.text for cause in health.causes] == ["deploy \\x07 by ops, 1 of 4: node2"]
     assert health.problems == [health.causes[0].problem]
+
+
+def test_a_removed_server_says_only_that_though_it_hears_nobody():
+    SCENES["dark"](cluster := Cluster())
+    cluster.said["node1"]["problems"] = [NODE_REMOVED().as_problem()]
+    health, _ = judge(cluster)
+    assert health.reasons == health.problems == [cause.problem for cause in health.causes]
+    assert [problem["code"] for problem in health.problems] == ["node-removed"]
