@@ -27,8 +27,8 @@ class Alias(NamedTuple):
 
     @property
     def command(self) -> str:
-        """`shown` without its options."""
-        return self.shown.split(" --")[0]
+        """`shown` without its arguments."""
+        return next(path for path in COMMANDS if f"{self.shown} ".startswith(f"{path} "))
 
 
 EVERY_DAY = {
@@ -193,7 +193,7 @@ ALIASES = {
     "story": Alias("why", "report.why"),
     "sync status": Alias("status --verbose", "sync"),
     "sync history": Alias("history", "sync"),
-    "sync rollback": Alias("rollback", "sync"),
+    "sync rollback": Alias("rollback release", "sync"),
     "module undo": Alias("rollback", "module.authoring"),
     "module status": Alias("status", "report.status:modules"),
     "module list": Alias("status", "report.status:modules"),
