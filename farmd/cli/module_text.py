@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tables of modules, their checks and mirrors."""
+"""The tables of modules and of their checks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from farmd.cli.output import Style, age, table
 from farmd.operations.module_condition import fault_of, state_word
 
 if TYPE_CHECKING:
-    from farmd.model.answers import MirrorData, ModuleData
+    from farmd.model.answers import ModuleData
 
 _COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red", "up": "green", "init": "yellow", "down": "red"}
 
@@ -39,9 +39,3 @@ def checks_table(module: ModuleData, style: Style) -> str:
     if rows:
         lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=_COLOURS)]
     return "\n".join(lines)
-
-
-def mirrors_table(mirrors: Iterable[MirrorData]) -> str:
-    """One line a mirror."""
-    rows = [(mirror["name"], state_word(mirror["role"]), mirror["directory"], mirror["why"]) for mirror in mirrors]
-    return table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows) if rows else ""

@@ -4,14 +4,15 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut
 from farmd.base.phrases import duration
-from farmd.cli.module_text import checks_table, mirrors_table, modules_table
-from farmd.cli.output import age, note, say, table
+from farmd.cli.module_text import checks_table, modules_table
+from farmd.cli.output import age, note, say, table, warn
 from farmd.cli.report.status_text import StatusText
 from farmd.cli.session import Session, amended, names_in, verb
 from farmd.diagnosis import diagnose
@@ -31,7 +32,7 @@ def status(
     session: Session,
     name: Annotated[str | None, typer.Argument(metavar="[NAME]", help="A module, mirror, node or shared path")] = None,
     verbose: Annotated[
-        bool, typer.Option("--verbose", "-v", help="Also modules, shared paths, weights, rules, view, lease and filter")
+        bool, typer.Option("--verbose", "-v", help="Also modules, mirrors, shared paths, rules, view and lease")
     ] = False,
     watch: Annotated[
         float | None,
@@ -119,23 +120,32 @@ def _print(session: Session, text: StatusText, *, stream: bool = False) -> dict[
     details: dict[str, Any] = {}
     blocks, answer = [str(text)], text.answer
     if text.name is not None:
-        from farmd.cli.mirror.render import summary, warnings_of
-
         if text.name not in (known := names_in(answer.data)):
             from farmd.findings.catalogue.usage import NO_SUCH_NAME
 
             raise NO_SUCH_NAME.error(name=text.name, known=known)
-        with suppress(NotFound, Refused):
-            details["module"] = session.client().module(text.name).data
-            blocks.append(f"{text.name} on {answer.node}:\n{checks_table(details['module'], session.style)}")
-        with suppress(NotFound, Refused):
-            details["mirror"] = session.client().mirror(text.name).data
-            blocks.append(summary(details["mirror"]))
-            answer = replace(answer, warnings=(*answer.warnings, *warnings_of(details["mirror"])))
+        for kind, ask in (("module", session.client().module), ("mirror", session.client().mirror)):
+            with suppress(NotFound, Refused):
+                details[kind] = ask(text.name).data
+    if "module" in details:
+        blocks.append(f"{text.name} on {answer.node}:\n{checks_table(details['module'], session.style)}")
+    if text.verbose and text.name is None and answer.data.get("mirrors"):
+        blocks += _mirror_texts(session, session.client().mirrors().data["mirrors"])
+    elif "mirror" in details:
+        blocks += _mirror_texts(session, [details["mirror"]])
     if session.json:
         answer = amended(answer, **text.diagnosis.as_data(), **details)
     session.show(answer, "\n\n".join(blocks), stream=stream)
     return details
+
+
+def _mirror_texts(session: Session, mirrors: Sequence[Any]) -> list[str]:
+    """All about these mirrors. Prints their warnings."""
+    from farmd.cli.mirror.render import summary, warnings_of
+
+    if not session.json:
+        warn([warning for mirror in mirrors for warning in warnings_of(mirror)])
+    return [summary(mirror) for mirror in mirrors]
 
 
 def _print_what_runs(session: Session) -> None:
@@ -145,7 +155,9 @@ def _print_what_runs(session: Session) -> None:
     with suppress(FarmError):  # farmd itself does not answer.
         answer, mirrors = session.client().modules(), session.client().mirrors().data["mirrors"]
         placed = [(data["name"], answer.node, data | {"serving": False}) for data in answer.data["modules"]]
-        for text in filter(None, (modules_table(placed, answer.generated_at, session.style), mirrors_table(mirrors))):
+        for text in filter(
+            None, (modules_table(placed, answer.generated_at, session.style), *_mirror_texts(session, mirrors))
+        ):
             say(text + "\n")
 
 

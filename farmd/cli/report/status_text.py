@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import counted, duration, some_of
 from farmd.base.terminal import printable
-from farmd.cli.module_text import mirrors_table, modules_table
+from farmd.cli.module_text import modules_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
 from farmd.findings.trials import drill_summary, failure_of
 from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.operations.module_condition import fault_of
+from farmd.operations.module_condition import fault_of, state_word
 from farmd.operations.pairs import modules_of
 from farmd.traffic.rates import count_text, percent_text, time_text
 
@@ -93,12 +93,13 @@ class StatusText:
         placed = [problem for cause, consequences in found for problem in (cause, *consequences)]
         found += [(problem, ()) for problem in self.diagnosis.problems if problem not in placed]
         by_remedy: dict[tuple[bool, str], list[str]] = {}
-        for cause, consequences in sorted(found, key=lambda pair: pair[0]["severity"] != "error"):
-            is_error = cause["severity"] == "error"
+        for cause, consequences in found:
+            is_error = any(problem["severity"] == "error" for problem in (cause, *consequences))
             mark = self.style("!!", "red") if is_error else self.style("! ", "yellow")
             lines = by_remedy.setdefault((is_error, cause["next_step"]), [])
-            lines += [f"{mark} {_with_code(cause)}", *(f"   so {_with_code(problem)}" for problem in consequences)]
-        for (_, remedy), lines in by_remedy.items():
+            lines.append(f"{mark} {_with_code(cause)}")
+            lines += dict.fromkeys(f"   so {_with_code(problem)}" for problem in consequences)
+        for (_, remedy), lines in sorted(by_remedy.items(), key=lambda group: not group[0][0]):
             yield from lines
             if remedy:
                 yield f"   -> {remedy}"
@@ -159,11 +160,11 @@ class StatusText:
         return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
 
     def _mirrors(self) -> str:
-        """Those of this node. A module's mirror is a detail."""
+        """This node's mirrors that belong to no module. The details have more about each."""
         status = self.answer.data
-        hidden = () if self.verbose else status.get("pairs", ())
-        mirrors = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in hidden]
-        return mirrors_table(mirrors) if self._is_wanted(self.answer.node) else ""
+        alone = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in status.get("pairs", ())]
+        rows = [(mirror["name"], state_word(mirror["role"]), mirror["directory"], mirror["why"]) for mirror in alone]
+        return "" if self._is_detailed else self._table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows)
 
     def _shared_paths(self) -> str:
         statuses = self.diagnosis.statuses

@@ -76,7 +76,11 @@ def test_a_stopped_standby_is_shown_once(
     says(nodes["node3"], PRIM, PEER_STOPPED(module="db", peer="node2").as_problem())
     with raises_kind(CLUSTER_UNHEALTHY, cause=text):
         status(SESSION, check=True)
-    assert [line for line in lines(capsys) if line.startswith("!!")] == [f"!! {text} [standby-stopped]"]
+    assert lines(capsys)[2:5] == [
+        "!! module db is stopped on node2 [module-stopped]",
+        f"so {text} [standby-stopped]",
+        "-> Run `farmctl --node node2 module start db`",
+    ]
 
 
 @pytest.mark.parametrize(("standby", "codes"), [(SECOND, []), (STOPPED, ["standby-stopped"])])

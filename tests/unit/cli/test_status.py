@@ -426,7 +426,8 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
 ) -> None:
     module = {"name": "shop", "mode": "farm", "state": "UP", "readiness": "Ready", "since": NOW, "serving": True}
     module |= {"checks": [], "waits_for": "", "trouble": ""}
-    mirror = {"name": "data", "role": "primary", "directory": "/srv", "why": "in sync"}
+    mirror = {"name": "data", "node": 1, "role": "primary", "directory": "/srv", "why": "in sync", "image_bytes": 0}
+    mirror["exclude"] = []
     gone = DaemonUnreachable("the membership engine", "it does not run on this server", "Try again")
     monkeypatch.setattr(Client, "status", MagicMock(side_effect=gone))
     monkeypatch.setattr(Client, "modules", lambda _: Answer({"modules": [module]}, "node1", NOW, (), {}))
@@ -435,7 +436,7 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     said = capsys.readouterr()
     rows = [line.split() for line in said.out.splitlines()]
     assert [(*row[:4], row[-2]) for row in rows if "shop" in row] == [("shop", "node1", "farm", "UP", "no")]
-    assert ["data", "PRIMARY", "/srv", "in", "sync"] in rows
+    assert "data  node 1  PRIMARY  in sync\n  directory   /srv" in said.out
     assert "the membership engine: it does not run" in said.err
 
 

@@ -502,7 +502,7 @@ async def test_status_says_once_why_a_mirror_does_not_start(tmp_path: Path, *, i
     }
     problems = [*shown.problems, *module_problems([module])]
     status: Any = fake_farmd.farm_status() | {"modules": [module], "mirrors": shown.data, "problems": problems}
-    text = str(StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnose(status), Style(False), verbose=True))
+    text = str(StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnose(status), Style(False)))
 
     assert text.count(reason) == 1
     step = f"Fix this, then it starts by itself: {reason}. See the log"
