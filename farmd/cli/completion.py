@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers a Tab in bash, zsh or fish from the table of commands. Only the names of options are left to Typer.
+"""Answers a Tab in bash, zsh or fish from the table of commands, and options from the manual's page of commands.
 
 The shells run the scripts that Typer writes, so question and answer have Typer's forms.
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
-from farmd.cli.command_table import ALIASES, COMMANDS, GROUPS
+from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS
 from farmd.cli.output import say
 from farmd.cli.overview import path_in, plain_words
 from farmd.cli.session import ALL, Session
@@ -33,10 +33,11 @@ def typed_words() -> list[str]:
 def complete(request: str) -> int | None:
     """Answer the shell's `request`, such as `complete_bash`, and return the exit code. None: Typer must answer."""
     *before, begun = typed_words()
-    if request not in ("complete_bash", "complete_zsh", "complete_fish") or begun.startswith("-"):
+    candidates = _options(before) if begun.startswith("-") else _candidates(before)
+    if request not in ("complete_bash", "complete_zsh", "complete_fish") or candidates is None:
         return None
     # zsh evaluates the answer, so it has only plain words.
-    found = [word for word in _candidates(before) if word.startswith(begun) and re.fullmatch(r"[\w.-]+", word)]
+    found = [word for word in candidates if word.startswith(begun) and re.fullmatch(r"[\w.-]+", word)]
     if request == "complete_zsh":
         say(f"_arguments '*: :({' '.join(found)})'" if found else "_files")
     elif request == "complete_fish" and os.environ.get("_TYPER_COMPLETE_FISH_ACTION") == "is-args":
@@ -44,6 +45,19 @@ def complete(request: str) -> int | None:
     else:
         say("\n".join(found))
     return 0
+
+
+def _options(before: Sequence[str]) -> list[str] | None:
+    """The command's own options and the global ones. None if the generated page lacks the command."""
+    path = path_in(plain_words(before))
+    path = f"{path} {DEFAULT_VERBS[path]}" if path in DEFAULT_VERBS else path
+    with suppress(OSError):
+        common, *sections = (manual() / "reference/commands.md").read_text(encoding="utf-8").split("\n## ")
+        own = [section for section in sections if section.startswith(f"farmctl {path}\n")]
+        if own or not path:
+            records = re.findall(r"(?m)^[-|] `(-[^`]*)`", "".join([*own, common]))
+            return list(dict.fromkeys(re.findall(r"--[\w-]+", " ".join(records))))
+    return None
 
 
 def _candidates(before: Sequence[str]) -> list[str]:

@@ -12,6 +12,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, 
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.findings.catalogue.operations import (
     KEYS_WOULD_MISS_NODES,
+    MODULE_IS_NO_MEMBER,
     NODE_DOES_NOT_LEAVE,
     NODE_NOT_LOST,
     NODE_STILL_ANSWERS,
@@ -140,9 +141,12 @@ def _advise_rerun(node: str) -> Iterator[None]:
 
 def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
     """The member `node` (the first member if `node` is ""), and all members except `node` and this server."""
-    members = cluster.client().status().data["members"]
+    status = cluster.client().status().data
+    members = status["members"]
     found = next((member for member in members if member["name"] == node), members[0])
     if node and found["name"] != node:
+        if node in status.get("pairs", ()) or any(module["name"] == node for module in status.get("modules", ())):
+            raise MODULE_IS_NO_MEMBER.error(name=node)
         raise NOT_A_MEMBER.error(name=node, members=[member["name"] for member in members])
     return found, [member for member in members if member["name"] != node and not member["self"]]
 

@@ -46,6 +46,9 @@ NODE_STILL_ANSWERS = NODE_NOT_LOST.variant(
     remedy="Switch {node} off, or run `systemctl disable --now farmd` there",
 )
 NOT_A_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such member", remedy="It has {members:,}", raises=Refused)
+MODULE_IS_NO_MEMBER = NOT_A_MEMBER.variant(
+    about="{name}", text="it is a module, not a node", remedy="To take it away, run `farmctl module remove {name}`"
+)
 KEYS_WOULD_MISS_NODES = refusal(
     "keys-would-miss-nodes",
     "new keys",

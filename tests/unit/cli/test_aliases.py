@@ -155,6 +155,6 @@ def test_help_version_and_a_tab_import_less_than_status(farm):
     assert "typer" not in allowed
     for words in (["--help"], ["--version"], []):
         assert imported(*words) <= allowed
-    for line in ("farmctl ", "farmctl module ", "farmctl module add ", "farmctl --node "):
-        tab = {"_FARMCTL_COMPLETE": "complete_bash", "COMP_WORDS": line, "COMP_CWORD": str(len(line.split()))}
+    for line in ("farmctl ", "farmctl module ", "farmctl module add ", "farmctl --node ", "farmctl init --v"):
+        tab = {"_FARMCTL_COMPLETE": "complete_bash", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))}
         assert imported(**tab, **socket) <= allowed

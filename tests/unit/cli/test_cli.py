@@ -281,6 +281,8 @@ def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, mon
     assert complete("node", "re") == ["remove", "replace", "reload"]
     assert complete("remove", "node") == complete("status", "--node", "n") == ["node1", "node2", "node3"]
     assert complete("module", "add", "ng") == ["nginx"]
+    assert complete("drain", "--f") + complete("drain", "--j") == ["--force", "--json"]
+    assert complete("leave", "--wi") == ["--within"]
     assert complete("node", "leave", "--wi") == ["--within"]
     assert complete("drain", "node", socket=tmp_path / "none") == []
 

@@ -25,6 +25,7 @@ from farmd.findings.catalogue.founding import (
     VIP_ANSWERS,
 )
 from farmd.findings.catalogue.operations import (
+    MODULE_IS_NO_MEMBER,
     NOT_A_MEMBER,
     REMOVED_VOTER_NEEDED,
     REVISION_LATE_BEHIND,
@@ -120,6 +121,13 @@ def test_a_removal_that_was_cut_short_goes_on_when_it_is_typed_again(cluster, st
     assert cluster.changes.count("node3") == 1
     with raises_kind(NOT_A_MEMBER, name="node3"):
         members.remove(session, "node3")
+
+
+def test_the_name_of_a_module_leads_to_module_remove(cluster, monkeypatch):
+    status = {"members": cluster.members, "modules": [{"name": "nginx"}]}
+    monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data=status))
+    with raises_kind(MODULE_IS_NO_MEMBER, name="nginx"):
+        members.remove(Session.from_environment(), "nginx")
 
 
 def test_a_server_that_cannot_be_removed_keeps_its_clients(cluster):
