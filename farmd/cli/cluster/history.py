@@ -137,7 +137,7 @@ def _undo_release(
         warn([f"a rollback does not undo the migration of {listed(migrated)}: the old code meets the new database"])
     if asks:
         agree(f"Take {printable(listed(paths))} back to {goal.name}, node by node?")
-    sync.rollback(session, goal.number, paths, message, list(accept))
+    sync.go_back(session, goal.number, paths, message, accept)
 
 
 def _undo_config(
