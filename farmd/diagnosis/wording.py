@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -76,15 +76,19 @@ class Wording:
     def merge(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
         """Return the problems that tell of `observations`, each once, and say which nodes report them."""
         observations = list(observations)
-        equal: dict[tuple[object, ...], list[ObservedFinding]] = {}
+        # A node may say of itself what another says of it.
+        of_peers = {self._text(observation) for observation in observations if not _server(observation)}
+        equal: dict[tuple[object, ...], dict[ObservedFinding, str]] = {}
         for observation in observations:
             if observation not in self._problems:
-                name = re.compile(rf"(?<![\w-]){re.escape(_server(observation))}(?![\w-])")
+                text, step = self._text(observation), observation.problem["next_step"]
+                server = "" if text in of_peers else _server(observation)
+                name = re.compile(rf"(?<![\w-]){re.escape(server)}(?![\w-])")
                 # Two replicas may each need another command.
-                sentences = name.sub("", self._text(observation)), name.sub("", observation.problem["next_step"])
-                equal.setdefault((observation.code, observation.is_error, *sentences), []).append(observation)
-        for alike in equal.values():
-            self._problems |= dict.fromkeys(alike, self._as_one(alike))
+                same = observation.code, observation.is_error, name.sub("", text), server and name.sub("", step)
+                equal.setdefault(same, {})[observation] = server
+        for servers in equal.values():
+            self._problems |= dict.fromkeys(servers, self._as_one(servers))
         return self.of_all(observations)
 
     def of(self, observation: ObservedFinding) -> ProblemData:
@@ -114,12 +118,13 @@ class Wording:
         text = observation.problem["text"]
         return with_node_name(observation.reporter, text) if observation.reporter and self._node_count > 1 else text
 
-    def _as_one(self, alike: Sequence[ObservedFinding]) -> ProblemData:
-        first = min(alike, key=_server)
+    def _as_one(self, alike: Mapping[ObservedFinding, str]) -> ProblemData:
+        """Word equal problems as one. `alike` has the server that the text of each is about."""
+        first = min(alike, key=alike.__getitem__)
         text, step = self._text(first), first.problem["next_step"]
         reporters = sorted({observation.reporter for observation in alike} - {""})
-        if _server(first) in text:
-            others = sorted({_server(observation) for observation in alike} - {_server(first)})
+        if alike[first] in text:
+            others = sorted(set(alike.values()) - {alike[first]})
             text += f" (also on {some_of(others)})" if others else ""
             step += f". Do the same on {some_of(others)}" if others and "server" in first.values else ""
         elif len(reporters) < self._node_count:
