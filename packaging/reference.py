@@ -290,7 +290,7 @@ def _metrics() -> Iterator[str]:
     yield "# Metrics"
     yield (
         "[Monitoring](../how-to/monitoring.md) turns them on. Each has the labels `farm` and `node`, the node that "
-        "reports. Every node reports on every member, so read `farm_member_*` with `max by (farm, member)`. Counters "
+        "reports. Every node reports on all nodes, so read `farm_member_*` with `max by (farm, member)`. Counters "
         "of events survive a restart of farmd; the engine's own counters start over with each engine."
     )
     rows = (
@@ -300,8 +300,8 @@ def _metrics() -> Iterator[str]:
     yield _table(("Metric", "Type", "Labels", "Meaning"), rows)
     yield "## The filter's reasons"
     yield (
-        "`farmctl debug counters` and `farm_filter_packets_total` count packets by these reasons. A *held* bucket has moved "
-        "away from this node, and a *fresh* one has just moved to it."
+        "`farmctl debug counters` and `farm_filter_packets_total` count packets by these reasons. A *held* bucket has "
+        "moved away from this node, and a *fresh* one has just moved to it."
     )
     said = _WORDS["reasons"] | dict(re.findall(r'= "([\w-]+)"\n +"""(.+)"""', inspect.getsource(Reason)))
     yield _table(("Reason", "Meaning"), ((f"`{one}`", said[one]) for one in Reason))
