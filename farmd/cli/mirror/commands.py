@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -43,9 +43,6 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.host.progress import LONGEST_S
 from farmd.operations.progress import run, wait, wait_until
-
-if TYPE_CHECKING:
-    from farmd.client import Client
 
 _MIRRORS = DEFAULT_STATE_DIR / "mirrors"
 _POLL_S = 0.2
@@ -149,7 +146,7 @@ def create(
         ack=ack,
         keys=str(keys.resolve()) if keys else None,
     )
-    answer = _client(session).create_mirror(as_text(check(config)))
+    answer = session.patient(_COMMAND_S).client().create_mirror(as_text(check(config)))
     session.show(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
 
 
@@ -163,7 +160,7 @@ def start(session: Session, name: MirrorArgument) -> None:
     are in sync.
     """
     # farmd waits as long as the start makes progress.
-    _command(session.override(timeout=max(session.timeout_s, LONGEST_S + 2 * _COMMAND_S)), name, "start", {})
+    _command(session.patient(LONGEST_S + 2 * _COMMAND_S), name, "start", {})
 
 
 @verb()
@@ -228,7 +225,7 @@ def status(
     check: Annotated[bool, typer.Option("--check", help="Exit 3 if a mirror is not ready for a failover")] = False,
 ) -> None:
     """Show who is primary, and whether both replicas are equal."""
-    client = _client(session)
+    client = session.patient(_COMMAND_S).client()
     answer = client.mirror(name) if name else client.mirrors()
     found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
     warnings = [*answer.warnings, *(text for each in found for text in warnings_of(each))]
@@ -265,7 +262,7 @@ def promote(
     """Make this node primary, so that programs can use its directory."""
     ask_before_first(session, accept, f"mirror {name}", yes=yes)
     _command(session, name, "promote", promotion(accept, force=force))
-    warn(warnings_of(_client(session).mirror(name).data))
+    warn(warnings_of(session.patient(_COMMAND_S).client().mirror(name).data))
     _warn_of_dead_mounts()
 
 
@@ -288,7 +285,7 @@ def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -
 @verb(any_node=True)
 def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """On the primary: make the other node primary instead."""
-    client = _client(session)
+    client = session.patient(_COMMAND_S).client()
     warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
     _command(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
@@ -325,7 +322,7 @@ def resync(
     _command(session, name, "resync", {"give_up": give_up})
     if give_up or not wait:
         return
-    client = _client(session)
+    client = session.patient(_COMMAND_S).client()
     time.sleep(2 * _POLL_S)
     data: dict[str, Any] = {}
     peer_lost_at_s, warned = 0.0, ""
@@ -403,7 +400,7 @@ def diff(session: Session, name: MirrorArgument) -> None:
 
 
 def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-    client = _client(session)
+    client = session.patient(_COMMAND_S).client()
     number = client.order_mirror(name, what, body or {}).data["job"]
     job: dict[str, Any] = {}
 
@@ -436,12 +433,7 @@ def _without_subject(error: Exception, subject: str) -> str:
 
 
 def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
-    session.show(_client(session).order_mirror(name, what, body), stream=what == "resync")
-
-
-def _client(session: Session) -> Client:
-    """Return a client for farmd's API. Its timeout is long enough for a command."""
-    return session.override(timeout=max(session.timeout_s, _COMMAND_S)).client()
+    session.show(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
 
 
 def _progress(session: Session, data: dict[str, Any]) -> None:

@@ -19,10 +19,10 @@ from farmd.base.errors import error_from
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.options import ConfigOption
 from farmd.cli.output import Style, local_clock, note, say, say_json
+from farmd.cli.report.explain import Endpoint
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import TRACER_FAILED
 from farmd.findings.catalogue.usage import BAD_TRACED_CLIENT, BAD_TRACED_VIP, BAD_VERDICT
-from farmd.model.rules import at_port
 
 _COLOURS = {"pass": "green", "tx": "green", "drop": "yellow"}
 _VERDICTS = ("pass", "drop", "tx")
@@ -149,7 +149,7 @@ def _line(event: dict[str, Any], style: Style) -> str:
     )
     words = (
         _clock(event["at"]),
-        f"{_endpoint(event['client'], event['port'])} > {_endpoint(event['vip'], event['vport'])}",
+        f"{Endpoint(event['client'], event['port'])} > {Endpoint(event['vip'], event['vport'])}",
         f"{event['protocol']} {event['flags']}".strip(),
         style(what, _COLOURS.get(what, "red")),
         why,
@@ -161,10 +161,6 @@ def _line(event: dict[str, Any], style: Style) -> str:
 
 def _clock(at: str) -> str:
     return f"{local_clock(at)}.{at.partition('.')[2][:3]}"
-
-
-def _endpoint(address: str, port: int | None) -> str:
-    return address if port is None else at_port(address, port)
 
 
 def _summary(event: dict[str, Any]) -> str:
