@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from farmd.model.answers import (
         BusiestClients,
         CatalogueData,
+        ClusterVerdict,
         Counters,
         DeploymentData,
         EventList,
@@ -399,6 +400,10 @@ class Client:
     def mirror_change(self, name: str) -> Answer[MirrorChangeData]:
         """How far a module's mirror is with what its `module.toml` names. The module's command `change` begins that."""
         return self._call("GET", f"{module_path(name)}/change", "MirrorChange")
+
+    def verdict(self) -> Answer[ClusterVerdict]:
+        """The health of the cluster and of each service, and the causes of what is wrong. Asks no other node."""
+        return self._call("GET", "/v1/verdict", "ClusterVerdict")
 
     def stories(self) -> Answer[StoryList]:
         """Why things failed over, newest last, without timelines."""

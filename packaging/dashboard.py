@@ -16,6 +16,7 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import common as looks
 from grafana_foundation_sdk.models import dashboard as model
 from grafana_foundation_sdk.models.prometheus import PromQueryFormat
+from grafana_foundation_sdk.models.table import Options as TableOptions
 
 FILE = Path(__file__).parents[1] / "farmd/metrics/files/farm-overview.json"
 _SOURCE = looks.DataSourceRef(type_val="prometheus", uid="${datasource}")
@@ -73,8 +74,8 @@ def text() -> str:
             row.with_panel(panel.id(next(ids)).datasource(_SOURCE))
         board.with_row(row)
     built = board.build()
-    for made in built.panels:
-        if made.type_val == "table":
+    for made in built.panels or ():
+        if isinstance(made, model.Panel) and isinstance(made.options, TableOptions):
             made.options.footer = None  # The SDK always adds one, and Grafana's current schema has none.
     return JSONEncoder(sort_keys=True, indent=1).encode(built) + "\n"
 

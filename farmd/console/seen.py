@@ -21,7 +21,7 @@ from farmd.model.answers import (
     ThirdVoteData,
 )
 from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.model.storydata import StoryData
+from farmd.model.storydata import WHOLE_CLUSTER, StoryData
 
 LOST = (MemberState.FAILED, MemberState.UNSEEN)
 """States of a node that fell silent without a command."""
@@ -158,7 +158,8 @@ class Seen:
     @property
     def stories(self) -> list[StoryData]:
         """The newest failovers and switchovers that any node reports, each once."""
-        return list({one["id"]: one for said in self.everybody() for one in said.get("stories", [])}.values())
+        stories = {story["id"]: story for said in self.everybody() for story in said.get("stories", [])}
+        return [story for story in stories.values() if story["about"] != WHOLE_CLUSTER]
 
     @property
     def lost(self) -> list[MemberData]:

@@ -98,8 +98,13 @@ class DaemonBackend(ServerBackend):
         self._check_modules = check_modules
         self._balancing = balancing
         self._ledger = ledger
+        self.with_cluster_verdict: Callable[[FarmStatus], FarmStatus] = lambda status: status
 
     async def status(self) -> FarmStatus:
+        """The farm as this node sees it, with the cluster's verdict as it was last judged."""
+        return self.with_cluster_verdict(await self.own_status())
+
+    async def own_status(self) -> FarmStatus:
         """The farm as this node sees it."""
         report = await self._engine.report()
         shown = await self._show_controllers()

@@ -17,6 +17,7 @@ from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.renewal import MirrorRenewal
 from farmd.daemon.admin.stories import Stories
+from farmd.daemon.admin.verdict import VerdictKeeper
 from farmd.daemon.api.health_server import HealthChecks
 from farmd.daemon.api.ports import MonitoringPorts
 from farmd.daemon.changes.reload import Reloader
@@ -153,7 +154,7 @@ class LocalFarm:
             daemon.add(RegisterMonitor(config, keys, engine.report, emit))
         if fence is not None:
             daemon.add(ApplicationFence(config, self._modules.supervisors.values(), fence.fence_applications))
-        daemon.add(Stories(config, daemon, nodes))
+        daemon.add(stories := Stories(config, daemon, nodes))
         daemon.add(Drills(nodes, emit, config.state_dir / "drills.json"))
         daemon.add(TimedSwaps(config, self._modules, nodes))
         if (mirrors := self._modules.mirrors) is not None:
@@ -182,6 +183,8 @@ class LocalFarm:
             balancing,
             ledger,
         )
+        daemon.add(keeper := VerdictKeeper(config, self.backend.own_status, nodes, stories))
+        self.backend.with_cluster_verdict = keeper.completed
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
 

@@ -534,7 +534,7 @@ class FarmStatus(TypedDict):
     rules: list[RuleData]
     problems: list[ProblemData]
     healthy: NotRequired[bool]
-    """By what this node knows. `farmctl --json status` also asks the other nodes, as `--check` does."""
+    """By what this node sees now, and by the last `ClusterVerdict`."""
     unhealthy_because: NotRequired[list[ProblemData]]
     """The gravest reason first, without `values`. Empty if `healthy`."""
     verdicts: NotRequired[list[dict[str, Any]]]
@@ -576,6 +576,37 @@ class FarmStatus(TypedDict):
     """The newest failovers that this node reports, without their rows."""
     sync: NotRequired[list[SyncData]]
     """One entry if the cluster has shared paths."""
+    verdict: NotRequired[list[dict[str, Any]]]
+    """For other nodes: one entry, with the faults that people have been told of."""
+
+
+class CauseData(TypedDict):
+    """A problem that no other problem explains."""
+
+    code: str
+    impact: str
+    """`down`, `at-risk`, `warning` or `planned`."""
+    nodes: list[str]
+    services: list[str]
+    text: str
+    next_step: str
+
+
+class ClusterVerdict(TypedDict):
+    """kind ClusterVerdict: the health of the cluster and of each service, from the statuses of all nodes."""
+
+    healthy: bool
+    unhealthy_because: list[ProblemData]
+    verdicts: list[dict[str, Any]]
+    """As in `FarmStatus`."""
+    causes: list[CauseData]
+    """The gravest first."""
+    at: str
+    """When it was judged: some seconds after each change, and at least every minute or so."""
+    reporter: str
+    """The node that has judged."""
+    sources: list[str]
+    """The nodes whose statuses it had."""
 
 
 class CounterData(TypedDict):

@@ -59,6 +59,8 @@ class EventType(StrEnum):
     HOST_MENDED = "host.mended"
     LEAVE_BEGUN = "leave.begun"
     LEAVE_FAILED = "leave.failed"
+    VERDICT_CHANGED = "verdict.changed"
+    """A fault of the cluster has lasted, or is over. Only the reporter emits it."""
 
 
 class MirrorEventType(StrEnum):

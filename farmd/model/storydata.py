@@ -6,6 +6,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
+WHOLE_CLUSTER = "the cluster"
+"""What the story of a change of the verdict is about."""
+
 
 class StoryCell(TypedDict):
     """A node's state from one row of a story on: a slab of the console, a word, and for how many rows it lasts."""
@@ -38,7 +41,7 @@ class StoryData(TypedDict):
     id: str
     at: str
     about: str
-    """A module, or the nodes that were lost."""
+    """A module, the nodes that were lost, or `the cluster`."""
     nodes: list[str]
     """Where it happened."""
     text: str
@@ -71,6 +74,8 @@ class StoryData(TypedDict):
     """The services that were down when it was written."""
     verdict: NotRequired[str]
     """The cluster's verdict at that time, in words; "" if it is not known."""
+    faults: NotRequired[list[str]]
+    """All that was wrong at that time, if that is more than one thing and `text` does not say it."""
 
 
 class StoryList(TypedDict):

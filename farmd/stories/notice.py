@@ -59,6 +59,7 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     message["Date"], message["Message-ID"] = formatdate(), make_msgid(domain="farmd.invalid")
     message["Auto-Submitted"] = "auto-generated"
     more = f"The cluster is {story['verdict']}.\n" if story.get("verdict") else ""
+    more += _faults(story)
     more += f"The whole story: farmctl story {story['id']}\n" if story["id"] else ""  # A test has no story.
     more += "".join(f"What to do: farmctl help {code}\n" for code in story.get("codes", ()))
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
@@ -80,6 +81,11 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     return [f"{to} ({code} {' '.join(said.decode(errors='replace').split())})" for to, (code, said) in refused.items()]
 
 
+def _faults(story: StoryData) -> str:
+    """A line for each fault, so that the story of one never hides another."""
+    return "".join(f"Wrong now: {fault}\n" for fault in story.get("faults", ()))
+
+
 def _split(url: str) -> SplitResult:
     parts = urlsplit(url)
     if parts.port == 0:  # Reading the port checks it.
@@ -89,7 +95,7 @@ def _split(url: str) -> SplitResult:
 
 def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
     """What a webhook at `host` is sent."""
-    text = f"{farm}: {story['text']}"
+    text = f"{farm}: {story['text']}\n{_faults(story)}".rstrip()
     body: dict[str, object] = {"text": text, "story": {key: value for key, value in story.items() if key != "rows"}}
     if host.endswith(_WORKFLOW_HOSTS):
         # A TextRun, unlike a TextBlock, is not read as Markdown.

@@ -10,12 +10,16 @@ from urllib.parse import quote
 
 from farmd.console.texts import say, some
 from farmd.console.views.board import Statement
+from farmd.model.storydata import WHOLE_CLUSTER
 
 _MOST_COLUMNS = 8
 
 
 def answers(story: Mapping[str, Any]) -> list[Statement]:
     """What happened, how long clients waited, what is left to do."""
+    if story["about"] == WHOLE_CLUSTER:
+        icon, tone = ("down", "bad") if story["needs_help"] else ("served", "good")
+        return [Statement(icon, tone, story["cause"], story["text"])]
     waited_ms = story["waited_ms"]
     if waited_ms is None:
         waited = Statement("ready", "warn", say("story.waited_unknown"))

@@ -37,8 +37,9 @@ from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
 from farmd.model.events import EventType, MirrorEventType, ModuleEventType
-from farmd.model.storydata import BudgetPart, StoryData, StoryList, with_sentences
+from farmd.model.storydata import WHOLE_CLUSTER, BudgetPart, StoryData, StoryList, StoryRow, text_of, with_sentences
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
+from farmd.stories.changes import VerdictChange, open_faults
 from farmd.stories.moments import FarmNames, Moment, moments_of, utc_ms, utc_of_ms
 from farmd.stories.notice import send
 from farmd.stories.sentence import after_start, codes_of, compose, news
@@ -50,6 +51,7 @@ _ANSWER_S = 2.0
 """Seconds to wait for another node's answer: a story must not wait for a dead node."""
 _BOOT_MS = 120_000
 """Time that a server may need from its start until it can take a module over."""
+_RETRY_MS = 60_000
 _MOST_EVENTS = 1000
 _KEPT = 200
 """How many stories the state folder keeps."""
@@ -87,6 +89,8 @@ class Stories(Controller):
         self._book = StoryBook(config.me.name)
         self._unsent = ""
         """Why the last message could not be sent."""
+        self._unsent_change: StoryData | None = None
+        self._send_again_ms = 0
 
     async def run(self) -> None:
         """Follow the events until cancelled."""
@@ -140,6 +144,53 @@ class Stories(Controller):
         return ControllerStatus([_brief(story) for story in unwanted][::-1], findings=findings)
 
     # -- writing ----------------------------------------------------------------------------------------------------
+
+    async def tell(self, change: VerdictChange, health: ClusterDiagnosis) -> None:
+        """Log a change of the cluster's verdict. Unless other stories say it all, keep it as a story and send it."""
+        codes = list(dict.fromkeys(cause.code for cause in change.causes))
+        data = {"healthy": health.is_healthy, "codes": codes}
+        if not change.is_news:
+            self._daemon.emit(EventType.VERDICT_CHANGED, text_of(change.sentences), data)
+            return
+        story = StoryData(
+            id=f"{self._config.me.name}-{self._daemon.events.last_id + 1}",
+            at=utc_text(utc_of_ms(_now_ms())),
+            about=WHOLE_CLUSTER,
+            nodes=[self._config.me.name],
+            text="",
+            cause=change.sentences[0],
+            is_over=True,
+            ordered=False,
+            needs_help=bool(change.causes),
+            waited_ms=None,
+            budget=[],
+            columns=[],
+            rows=[
+                StoryRow(
+                    at_ms=0, lasts_ms=0, who=", ".join(cause.nodes), what=f"{cause.text}. {cause.remedy}", cells=[]
+                )
+                for cause in change.causes
+            ],
+            silent=[],
+            down=health.named(ServiceState.DOWN),
+            verdict=_in_words(health),
+            codes=codes,
+            departed="",
+            was_rebooted=False,
+        )
+        story = with_sentences(story, change.sentences)
+        self._daemon.emit(EventType.VERDICT_CHANGED, story["text"], data | {"story": story["id"]})
+        await asyncio.to_thread(self._keep, story)
+        self._unsent_change, self._send_again_ms = story, 0
+        await self.send_again()
+
+    async def send_again(self) -> None:
+        """Send the last change of the verdict if nobody has taken it yet. Failed tries come ever more rarely."""
+        if (story := self._unsent_change) is None or _now_ms() < self._send_again_ms:
+            return
+        if await self._send(story):
+            self._unsent_change = None
+        self._send_again_ms = _now_ms() + max(_RETRY_MS, _now_ms() - utc_ms(story["at"]))
 
     async def _write(self, draft: Draft) -> None:
         """Compose the story from all nodes and save it. Unless a command began it, send people what is new."""
@@ -195,16 +246,9 @@ class Stories(Controller):
 
     async def _verdict(self, *, ask: bool = True) -> ClusterDiagnosis | None:
         """Return the cluster's verdict; None if this node has no status. Without `ask` no other node is asked."""
-        if isinstance(own := await self._status_of(self._config.me.name), str):
+        if isinstance(own := await _status_of(self._nodes, self._config.me.name), str):
             return None
-        nodes = nodes_to_ask(own) if ask else []
-        return diagnose(own, dict(zip(nodes, await asyncio.gather(*map(self._status_of, nodes)), strict=True)))
-
-    async def _status_of(self, node: str) -> FarmStatus | str:
-        try:
-            return cast(FarmStatus, (await self._nodes.call(node, "GET", "/v1/status", within_s=_ANSWER_S)).data)
-        except FarmError as error:
-            return error.cause
+        return await diagnose_cluster(self._nodes, own) if ask else diagnose(own)
 
     async def _updated(self, stories: list[StoryData]) -> list[StoryData]:
         """Return the stories as they read now: a service may have recovered after its story was over."""
@@ -215,9 +259,11 @@ class Stories(Controller):
     async def _compose(self, draft: Draft, *, ask: bool = True, earlier: StoryData | None = None) -> StoryData:
         """Compose a story. One that replaces an `earlier` one keeps the verdict of that time."""
         down, words = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
+        faults = earlier.get("faults", []) if earlier else []
         if health := None if earlier else await self._verdict(ask=ask):
             down = health.named(ServiceState.DOWN)
-            words = "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+            words = _in_words(health)
+            faults = [cause.text for cause in open_faults(health)]
         moments, heard = await self._gather(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
@@ -244,6 +290,7 @@ class Stories(Controller):
             silent=[name for name in columns if name not in heard],
             down=down,
             verdict=words,
+            faults=faults if len(faults) > 1 else [],
             codes=codes_of(draft, moments),
             departed="" if said.departure is None else said.departure.node,
             was_rebooted=said.departure is not None and said.departure.was_rebooted,
@@ -370,6 +417,24 @@ class Stories(Controller):
         since, until = (utc_text(utc_of_ms(at_ms)) for at_ms in (since_ms, until_ms))
         # Stories take each node that has events of a module for a node that ran it.
         return [one for one in self._daemon.events.during(since, until) if one["type"] != ModuleEventType.STANDBY]
+
+
+async def diagnose_cluster(nodes: ClusterNodes, own: FarmStatus) -> ClusterDiagnosis:
+    """Ask the other nodes for their statuses, and judge the cluster by them and this node's `own`."""
+    others = nodes_to_ask(own)
+    statuses = await asyncio.gather(*(_status_of(nodes, node) for node in others))
+    return diagnose(own, dict(zip(others, statuses, strict=True)))
+
+
+async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
+    try:
+        return cast(FarmStatus, (await nodes.call(node, "GET", "/v1/status", within_s=_ANSWER_S)).data)
+    except FarmError as error:
+        return error.cause
+
+
+def _in_words(health: ClusterDiagnosis) -> str:
+    return "healthy" if health.is_healthy else f"not healthy: {health.summary}"
 
 
 def _now_ms() -> int:

@@ -1,0 +1,258 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the cluster's verdict, and tells people when it changes. No failover and no status waits for it.
+
+One node is the *reporter*: the first member whose farmd runs, and is new enough. Only it asks the others for their
+statuses, and it hands them the verdict with the record of what people were told. Every other node watches its own
+status, and wakes the reporter when that changes. So at rest the nodes talk once a minute.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from math import inf
+from typing import Any
+
+from starlette.requests import Request
+
+from farmd.base.clock import utc_text
+from farmd.base.errors import FarmError, NotFound
+from farmd.base.waiting import to_next
+from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, VOTE_WANTED
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.admin.stories import Stories, diagnose_cluster
+from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute, NoBody
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
+from farmd.findings.catalogue.api import WRONG_TYPE
+from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation
+from farmd.model.nodes import Role
+from farmd.stories.changes import ToldFaults, VerdictWatch
+
+_CALM_S = 2.0
+"""Pause before each step: a failover goes first, and a burst of events costs one look."""
+_UNHEALTHY_S, _HEALTHY_S = 20.0, 60.0
+"""Seconds between two rounds of the reporter, unless it is woken, or a change is about to be told."""
+_VALID_S = 150.0
+"""A verdict that no reporter has renewed for this time is dropped."""
+_ANSWER_S = 2.0
+_GRAVITY = {ServiceState.AT_RISK.value: 1, ServiceState.DOWN.value: 2}
+
+
+@dataclass(frozen=True, slots=True)
+class ReportedVerdict:
+    """What the reporter hands the other nodes."""
+
+    MOST_BYTES = 1 << 20
+    verdict: dict[str, Any]
+    told: dict[str, Any]
+
+
+class VerdictKeeper(Controller):
+    """Watches this node's status, and on the reporter the whole cluster."""
+
+    name = "verdict"
+    every_s = 10.0
+
+    def __init__(
+        self, config: FarmConfig, own_status: Callable[[], Awaitable[FarmStatus]], nodes: ClusterNodes, stories: Stories
+    ) -> None:
+        """`own_status` is without the cluster's verdict."""
+        super().__init__()
+        self.routes = (
+            ApiRoute("/v1/verdict", "ClusterVerdict", self._show),
+            ApiRoute("/v1/verdict/report", "Operation", self._take, "POST", is_command=False),
+            ApiRoute("/v1/verdict/wake", "Operation", self._wake, "POST", is_command=False),
+        )
+        self._me = config.me.name
+        in_order = sorted(config.members, key=lambda member: (member.role is not Role.NODE, member.id))
+        self._before_me = [member.name for member in in_order[: in_order.index(config.me)]]
+        self._own_status = own_status
+        self._nodes = nodes
+        self._stories = stories
+        self._file = StateFile(config.state_dir / "told.json", ToldFaults(), _decode, _encode)
+        self._told = self._file.read()
+        self._watch = VerdictWatch()
+        self._verdict: ClusterVerdict | None = None
+        self._valid_until_s = -inf
+        self._own_signs: object = None
+        self._next_round_s = -inf
+        self._is_asked = False
+
+    def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Any event may change this node's status."""
+        if kind not in (VOTE_WANTED, TRAFFIC_WANTED):
+            self.wake()
+
+    async def poll(self) -> float:
+        """Take a step after a short pause."""
+        await asyncio.sleep(_CALM_S)
+        return await super().poll()
+
+    async def show(self) -> ControllerStatus:
+        """What people have been told. A new reporter reads it from the statuses."""
+        return ControllerStatus([self._told.as_data()])
+
+    def completed(self, status: FarmStatus) -> FarmStatus:
+        """Add to a node's own verdict what only the whole cluster shows. What the node sees itself counts at once."""
+        if (kept := self._kept()) is None:
+            return status
+        services = {service["name"]: service for service in status["verdicts"]}
+        for service in kept["verdicts"]:
+            own = services.get(service["name"])
+            if own and _GRAVITY.get(service["state"], 0) > _GRAVITY.get(own["state"], 0):
+                services[service["name"]] = service
+        verdicts = list(services.values())
+        if kept["healthy"] or (not status["healthy"] and verdicts == status["verdicts"]):
+            return {**status, "verdicts": verdicts}
+        return {**status, "verdicts": verdicts, "healthy": False, "unhealthy_because": kept["unhealthy_because"]}
+
+    async def step(self) -> StepResult:
+        """Have the cluster judged if this node has changed, if another node asks for it, or if it is time."""
+        status = await self._own_status()
+        signs = _signs(status)
+        is_due = self._is_asked or time.monotonic() >= self._next_round_s
+        if is_due or signs != self._own_signs or (_clients_fail(status) and self._is_healthy()):
+            self._is_asked, self._own_signs = False, None  # It stays due if the reporter does not answer.
+            if await self._wake_reporter(status):
+                self._watch = VerdictWatch()
+                self._next_round_s = time.monotonic() + _VALID_S
+            else:
+                await self._report(await diagnose_cluster(self._nodes, status))
+            self._own_signs = signs
+        return StepResult(again_s=None if self._watch.is_settled else to_next(1.0))
+
+    async def _wake_reporter(self, status: FarmStatus) -> bool:
+        """Return False if this node is the reporter itself.
+
+        Raises FarmError if the reporter cannot be reached. It can probably still send, so this node stays silent.
+        """
+        running = nodes_to_ask(status)
+        for node in self._before_me:
+            if node in running:
+                with suppress(NotFound):  # An older release.
+                    await self._nodes.call(node, "POST", "/v1/verdict/wake", {}, within_s=_ANSWER_S)
+                    return True
+        return False
+
+    async def _report(self, diagnosis: ClusterDiagnosis) -> None:
+        """Hand the verdict out, and tell people what has changed."""
+        for status in diagnosis.statuses.values():
+            for told in status.get("verdict", ()):
+                self._remember(ToldFaults.from_data(told))
+        verdict = _as_data(diagnosis, self._me)
+        self._keep(verdict)
+        if change := self._watch.observe(diagnosis, self._told, time.time()):
+            # Sent before it is recorded: if this node dies in between, people get it twice rather than never.
+            await self._stories.tell(change, diagnosis)
+            self._remember(change.told)
+        else:
+            await self._stories.send_again()
+        body = {"verdict": verdict, "told": self._told.as_data()}
+        others = [node for node, status in diagnosis.statuses.items() if node != self._me and "verdict" in status]
+        await asyncio.gather(*(self._hand_out(node, body) for node in others))
+        pause_s = _HEALTHY_S if diagnosis.is_healthy else _UNHEALTHY_S
+        self._next_round_s = time.monotonic() + (pause_s if self._watch.is_settled else 0)
+
+    async def _hand_out(self, node: str, body: Mapping[str, Any]) -> None:
+        with suppress(FarmError):  # The next round tries again.
+            await self._nodes.call(node, "POST", "/v1/verdict/report", body, within_s=_ANSWER_S)
+
+    def _remember(self, told: ToldFaults) -> None:
+        if told.rank > self._told.rank:
+            self._told = told
+            self._file.try_write(told)
+
+    def _keep(self, verdict: ClusterVerdict) -> None:
+        self._verdict, self._valid_until_s = verdict, time.monotonic() + _VALID_S
+
+    def _kept(self) -> ClusterVerdict | None:
+        return self._verdict if time.monotonic() < self._valid_until_s else None
+
+    def _is_healthy(self) -> bool:
+        return self._verdict is None or self._verdict["healthy"]
+
+    async def _show(self, request: Request) -> ClusterVerdict:
+        """The cluster's verdict as it was last judged. Without a reporter's, that of this node alone."""
+        return self._kept() or _as_data(diagnose(await self._own_status()), self._me)
+
+    async def _take(self, request: Request, body: ReportedVerdict) -> Operation:
+        try:
+            told, verdict = ToldFaults.from_data(body.told), _checked(body.verdict)
+        except (LookupError, TypeError, ValueError) as error:
+            raise WRONG_TYPE.error(name="the body", value="it", expected="reporter's verdict") from error
+        self._remember(told)
+        self._keep(verdict)
+        if verdict["reporter"] in self._before_me:
+            self._next_round_s = self._valid_until_s
+        return Operation(accepted=True, text="the verdict is kept")
+
+    async def _wake(self, request: Request, body: NoBody) -> Operation:
+        self._is_asked = True
+        self.wake()
+        return Operation(accepted=True, text="the cluster is judged soon")
+
+
+def _signs(status: FarmStatus) -> object:
+    """Return what must change in a node's status if the cluster's verdict changes there."""
+    own = diagnose(status)
+    services = [(service.name, service.state, service.nodes) for service in own.services]
+    codes = {problem.get("code") for problem in status["problems"]}
+    return {cause.identity for cause in own.causes}, codes, services, nodes_to_ask(status), _clients_fail(status)
+
+
+def _clients_fail(status: FarmStatus) -> bool:
+    """Whether most clients here get errors. They may be too few for a problem, and enough with those of the others."""
+    for traffic in status.get("traffic", ()):
+        for symptom in ("error", "logged_error"):
+            failed, clients = traffic.get("clients", {}).get(symptom, (0, 0))
+            if failed and 2 * failed >= clients:
+                return True
+    return False
+
+
+def _as_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
+    causes = [
+        CauseData(
+            code=cause.code,
+            impact=cause.impact.value,
+            nodes=list(cause.nodes),
+            services=list(cause.services),
+            text=cause.text,
+            next_step=cause.remedy,
+        )
+        for cause in diagnosis.causes
+    ]
+    about = {"at": utc_text(datetime.now(UTC)), "reporter": reporter, "sources": list(diagnosis.statuses)}
+    return _checked({**diagnosis.as_data(), **about, "causes": causes})
+
+
+def _checked(data: Mapping[str, Any]) -> ClusterVerdict:
+    """Read a verdict, so that a malformed one never breaks a status. Raises LookupError and TypeError."""
+    verdicts = [
+        {**service, "name": str(service["name"]), "state": str(service["state"])} for service in data["verdicts"]
+    ]
+    return ClusterVerdict(
+        healthy=bool(data["healthy"]),
+        unhealthy_because=list(data["unhealthy_because"]),
+        verdicts=verdicts,
+        causes=list(data["causes"]),
+        at=data["at"],
+        reporter=data["reporter"],
+        sources=list(data["sources"]),
+    )
+
+
+def _decode(text: str) -> ToldFaults:
+    return ToldFaults.from_data(json.loads(text))
+
+
+def _encode(told: ToldFaults) -> str:
+    return json.dumps(told.as_data())

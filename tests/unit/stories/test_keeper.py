@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Four nodes keep the verdict: who asks whom, and who tells."""
+
+import json
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+
+from farmd.base.errors import BadRequest, FarmError
+from farmd.config.farm.values import Notify
+from farmd.daemon.admin import stories, verdict
+from farmd.diagnosis import diagnose
+from farmd.findings.catalogue.api import NO_SUCH_PATH
+from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT
+from farmd.model.nodes import Role
+from tests.unit.console.stage import NODES, Cluster, visit_website
+
+
+class Keepers:
+    """The controllers of all nodes but the `old` ones, on one clock."""
+
+    def __init__(self, folder, monkeypatch, old=()):
+        self.folder, self.cluster, self.now_s = folder, Cluster(), 1_800_000_000
+        self.calls, self.sent, self.unreachable, self.is_mail_down = [], [], set(), False
+        clock = SimpleNamespace(time=self.clock, monotonic=self.clock, time_ns=lambda: self.now_s * 10**9)
+        monkeypatch.setattr(verdict, "time", clock)
+        monkeypatch.setattr(verdict, "_CALM_S", 0)
+        monkeypatch.setattr(stories, "time", clock)
+        monkeypatch.setattr(stories, "send", self.send)
+        self.keepers = {}
+        for node in NODES:
+            if node not in old:
+                self.start(node)
+
+    def clock(self):
+        return self.now_s
+
+    def start(self, node):
+        members = [SimpleNamespace(name=name, id=number, role=Role.NODE) for number, name in enumerate(NODES)]
+        (self.folder / node).mkdir(exist_ok=True)
+        own = {"members": members, "me": members[NODES.index(node)], "state_dir": self.folder / node}
+        config = SimpleNamespace(**own, rules=(), modules=(), farm="shop", notify=Notify(mail=("ops@example.com",)))
+        nodes = SimpleNamespace(call=self.call)
+        teller = stories.Stories(config, MagicMock(events=SimpleNamespace(last_id=0)), nodes)
+        self.keepers[node] = verdict.VerdictKeeper(config, partial(self.status, node), nodes, teller)
+
+    def send(self, notify, farm, story):
+        if self.is_mail_down:
+            return [MAIL_NOT_SENT.error(server="mail", cause="it is down")]
+        self.sent.append((story["nodes"][0], story["sentences"][0]))
+        return []
+
+    async def status(self, node):
+        status = self.cluster.said[node] | diagnose(self.cluster.said[node]).as_data()
+        return status | ({"verdict": (await self.keepers[node].show()).data} if node in self.keepers else {})
+
+    async def call(self, node, method, path, body=None, **_):
+        self.calls.append((node, path))
+        if node in self.unreachable:
+            raise FarmError(node, "it does not answer", "")
+        if path == "/v1/status":
+            return SimpleNamespace(data=json.loads(json.dumps(await self.status(node))))
+        if node not in self.keepers:
+            raise NO_SUCH_PATH.error(method=method, path=path)
+        (route,) = (route for route in self.keepers[node].routes if route.path == path)
+        given = [route.body(**json.loads(json.dumps(body)))] if route.body else []
+        return SimpleNamespace(data=await route.answer(None, *given))
+
+    async def run(self, seconds):
+        for _ in range(seconds // 5):
+            self.now_s += 5
+            for keeper in self.keepers.values():
+                await keeper.poll()
+
+    async def state_at(self, node):
+        status = self.keepers[node].completed(await self.status(node))
+        return {service["name"]: service["state"] for service in status["verdicts"]}["website"], status["healthy"]
+
+
+async def test_at_rest_a_node_is_asked_once_a_minute(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    await nodes.run(60)
+    nodes.calls.clear()
+    await nodes.run(600)
+
+    assert sorted(nodes.calls) == sorted(
+        (node, path) for node in NODES[1:] for path in ("/v1/status", "/v1/verdict/report") * 10
+    )
+
+
+async def test_errors_that_no_node_is_sure_of_alone_are_an_outage_in_every_status(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    await nodes.run(20)
+    visit_website(nodes.cluster, failing=NODES, clients=3)
+    assert await nodes.state_at("node3") == ("served", True)
+    await nodes.run(20)
+
+    assert [await nodes.state_at(node) for node in NODES] == [("down", False)] * 4
+    assert nodes.sent == [("node1", "website is down")]
+
+
+@pytest.mark.parametrize(("old", "reporter"), [(["node1"], "node2"), (["node2", "node4"], "node1")])
+async def test_the_first_node_that_is_new_enough_tells(tmp_path, monkeypatch, old, reporter):
+    nodes = Keepers(tmp_path, monkeypatch, old)
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(100)
+    nodes.start("node1")
+    await nodes.run(100)
+
+    assert nodes.sent == [(reporter, "website is down")]
+
+
+async def test_a_restart_of_all_daemons_repeats_nothing(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(60)
+    for node in NODES:
+        nodes.start(node)
+    await nodes.run(100)
+
+    assert len(nodes.sent) == 1
+
+
+async def test_nodes_that_cannot_ask_each_other_send_one_message(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    nodes.unreachable = set(NODES)
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(200)
+
+    assert [node for node, _ in nodes.sent] == ["node1"]
+
+
+async def test_a_verdict_that_nobody_renews_is_dropped(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(20)
+    nodes.unreachable = {"node3"}
+    visit_website(nodes.cluster)
+    await nodes.run(160)
+
+    assert await nodes.state_at("node3") == ("served", True)
+
+
+async def test_a_message_that_nobody_took_is_sent_later(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    nodes.is_mail_down = True
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(100)
+    nodes.is_mail_down = False
+    await nodes.run(300)
+
+    assert nodes.sent == [("node1", "website is down")]
+
+
+async def test_a_malformed_report_is_refused(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    with pytest.raises(BadRequest):
+        await nodes.call("node2", "POST", "/v1/verdict/report", {"verdict": {"verdicts": [7]}, "told": {}})
+
+    assert await nodes.state_at("node2") == ("served", True)
