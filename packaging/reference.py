@@ -260,25 +260,28 @@ def _codes(words: Iterable[str]) -> str:
 def _findings() -> Iterator[str]:
     yield "# Findings"
     yield (
-        "Every problem has a code that never changes its meaning. An `error` makes the cluster unhealthy, and a "
-        "`warning` does not. Capitals stand for names and values, and brackets for words that may be left out. "
-        "The codes stand below their runbooks."
+        "Every problem has a code that never changes its meaning. An error makes the cluster unhealthy, and a warning "
+        "does not. `farmctl help CODE` shows a code's messages, next step and runbook. It also explains the codes of "
+        "refusals, which end a command and are not listed here."
     )
-    yield (
-        "`farmctl help CODE` shows the next step, the wordings for other situations, and the runbook. It also explains "
-        "the codes of refusals, which end a command and are not listed here."
-    )
-    by_runbook: dict[str, list[str]] = {}
+    by_runbook: dict[str, dict[Severity, dict[str, None]]] = {}
+    others = []
     for code, kinds in kinds_by_code().items():
-        if problems := [kind for kind in kinds if kind.severity is not Severity.REFUSAL]:
+        problems = [kind for kind in kinds if kind.severity is not Severity.REFUSAL]
+        for kind in problems:
+            if kind.runbook:
+                by_runbook.setdefault(_runbook(kind.runbook), {}).setdefault(kind.severity, {})[code] = None
+        if problems and not any(kind.runbook for kind in problems):
             kind = problems[0]
-            severities = ", ".join(sorted({problem.severity for problem in problems}))
-            message = _prose(outline(f"{kind.about}: {kind.text}" if kind.about else kind.text))
-            runbook = _runbook(kind.runbook) if kind.runbook else "Without a runbook"
-            by_runbook.setdefault(runbook, []).append(f"- `{code}` ({severities}): {message}")
-    for runbook, lines in sorted(by_runbook.items(), key=lambda item: item[0].lstrip("[")):
-        yield f"## {runbook}"
-        yield "\n".join(lines)
+            message = outline(f"{kind.about}: {kind.text}" if kind.about else kind.text)
+            others.append((f"`{code}`", kind.severity, _prose(message)))
+    rows = []
+    for runbook, codes in sorted(by_runbook.items()):
+        rows.append((runbook, _codes(codes.get(Severity.ERROR, ())), _codes(codes.get(Severity.WARNING, ()))))
+    yield _table(("Runbook", "Errors", "Warnings"), rows)
+    yield "## Without a runbook"
+    yield "Capitals stand for names and values, and brackets for words that may be left out."
+    yield _table(("Code", "Severity", "Message"), others)
 
 
 def _runbook(topic: str) -> str:
