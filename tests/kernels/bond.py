@@ -18,6 +18,8 @@ def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
             *("link set bond7 up", f"addr add {NODE4}/24 dev bond7", f"addr add {VIP4}/32 dev lo scope host"),
         ):
             rig.node.ip(command)
+        # As farmd does. Else the node asks for the client's MAC in the VIP's name, and the filter drops the answer.
+        rig.node.shell("sysctl net.ipv4.conf.all.arp_ignore=3 net.ipv4.conf.all.arp_announce=2")
         rig.client.ip(f"addr add {CLIENT4}/24 dev eth0")
 
         config = replace(rig.config, interfaces=rig.run(interfaces.for_clients, rig.config))
