@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.mirror.support.certificates import make_credentials
-from tests.mirror.test_databases import as_postgres, postgres, postgres_programs
+from tests.mirror.support.databases import as_postgres, postgres, postgres_programs
 
 ADDRESS = "127.54.32.1"
 """Where a standby finds its primary. A PostgreSQL of this machine's own may have 127.0.0.1."""

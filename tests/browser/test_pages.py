@@ -12,7 +12,7 @@ from playwright.sync_api import Browser
 
 from farmd.lab.farm import Farm
 from tests.browser.conftest import Person
-from tests.unit.config.test_safekit import SHOP, package
+from tests.support.config.safekit import SHOP, package
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

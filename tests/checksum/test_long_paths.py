@@ -12,21 +12,12 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.trees.checksum import DifferenceKind, Options, PassMode
 from tests.checksum.rig import run
+from tests.support.checksum.long_paths import (
+    DEEPEST,
+    link_in_the_deepest_directory,
+)
 
 pytestmark = pytest.mark.root
-
-DEEPEST = ["d" * 255] * 128
-"""The longest path that fits into PATH_BYTES."""
-
-
-def link_in_the_deepest_directory(root: Path, file: Path, depth: int = len(DEEPEST)) -> None:
-    fd = os.open(root, os.O_RDONLY)
-    for name in DEEPEST[:depth]:
-        os.mkdir(name, dir_fd=fd)
-        above, fd = fd, os.open(name, os.O_RDONLY, dir_fd=fd)
-        os.close(above)
-    os.link(file, "far", dst_dir_fd=fd)
-    os.close(fd)
 
 
 @pytest.mark.parametrize("mode", [PassMode.COPY, PassMode.VERIFY])

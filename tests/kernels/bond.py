@@ -8,7 +8,7 @@ from farmd.filter.control import Filter
 from farmd.filter.proof import Proofs
 from farmd.host.net import interfaces
 from tests.packet.rig import CLIENT4, KEY, NODE4, VIP4, Rig
-from tests.packet.test_guests import connection, is_served, talks
+from tests.support.packet.guests import connection, is_served, talks
 
 
 def test_filter_and_fence_follow_a_card_into_a_bond() -> None:

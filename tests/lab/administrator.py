@@ -42,9 +42,9 @@ from farmd.lab.probe import Prober
 from tests.lab.builds import ROOT, another_layout, another_program, new_build, upgrade
 from tests.lab.reloads import file_of, wait_in_force
 from tests.lab.served import longest_wait_ms, unserved
-from tests.lab.test_neighbours import known_mac
 from tests.lab.wishes import ADDRESSES, CHOICES, KEY_FILES, NODES, OTHER_MACS, PASSWORD_FILE, SOCKETS, UNAGREED, Wishes
 from tests.promises import assert_clean
+from tests.support.lab.neighbours import known_mac
 
 PATIENCE_S = 90
 UPGRADE = "another build"

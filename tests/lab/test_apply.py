@@ -3,44 +3,30 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
 from farmd.config.farm.values import Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
-from farmd.lab.plan import VIP
-from tests import forkserver
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
-from tests.lab.test_faults import part_pid
 from tests.lab.traffic import traffic
+from tests.support.lab.apply import (
+    NODES,
+    PATIENCE_S,
+    ctl,
+    ports,
+    with_port,
+)
+from tests.support.lab.faults import part_pid
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
-
-NODES = ["node1", "node2", "node3"]
-PATIENCE_S = 120
-"""farmd starts again twice with each change, which takes its time on a busy machine."""
 
 
 @pytest.fixture(scope="module")
 def farm(module_farm: MakeFarm) -> Farm:
     return module_farm(console=True)
-
-
-def ctl(farm: Farm, node: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *arguments, timeout_s=PATIENCE_S)
-
-
-def with_port(farm: Farm, node: str, port: int) -> None:
-    rule = f'\n[[rule]]\nname = "more-{port}"\nvip = "{VIP}"\nprotocol = "tcp"\nport = {port}\n'
-    rewrite(farm, [node], lambda text: text + rule)
-
-
-def ports(farm: Farm, node: str) -> set[int]:
-    return {rule["port"] for rule in farm.status(node)["rules"]}
 
 
 def test_what_one_node_applies_is_in_force_on_all_and_no_client_notices(farm: Farm) -> None:

@@ -13,7 +13,7 @@ from farmd.config.farm.values import Profile
 from farmd.lab import netns
 from tests.lab.floating import described_on_failure, owner, shell
 from tests.lab.reloads import file_of, reload, replaced, rewrite
-from tests.lab.test_probes import codes, firewall
+from tests.support.lab.probes import codes, firewall
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from ipaddress import IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import Any
 
 import pytest
@@ -18,12 +18,17 @@ from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.observer import Observer
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6
-from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm, farms
-from tests.lab.test_faults import NODES, come_back, part_pid, survive
 from tests.lab.traffic import PATIENCE_S, curl, traffic
 from tests.promises import assert_clean
+from tests.support.lab.delivery import (
+    change_in_order,
+    counted,
+    make_neighbour,
+    url_of,
+)
+from tests.support.lab.faults import NODES, come_back, part_pid, survive
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -51,28 +56,12 @@ def directed(make_farm: MakeFarm) -> Iterator[Farm]:
     assert made.lab.foreign_frames() == {}
 
 
-def counted(farm: Farm, node: str, reason: str) -> int:
-    counters = farm.lab.api(node).counters().data["counters"]
-    return sum(one["packets"] for one in counters if one["reason"] == reason)
-
-
-def url_of(vip: Address, port: int) -> str:
-    return f"http://{f'[{vip}]' if isinstance(vip, IPv6Address) else vip}:{port}/"
-
-
 def neighbour(farm: Farm, client: str, vip: Address) -> str | None:
     """Which node a client's kernel believes `vip` to be at."""
     words = farm.lab.exec(client, ["ip", "neigh", "show", "to", str(vip)]).stdout.split()
     if "lladdr" not in words:
         return None
     return farm.lab.plan.node_of_mac(bytes.fromhex(words[words.index("lladdr") + 1].replace(":", "")))
-
-
-def make_neighbour(farm: Farm, client: str, vip: Address, node: str) -> None:
-    """Let a client's kernel believe that `vip` is at `node`, until it finds out."""
-    mac = farm.lab.plan.host(node).links[0].mac_text
-    done = farm.lab.exec(client, ["ip", "neigh", "replace", str(vip), "lladdr", mac, "dev", "eth0", "nud", "reachable"])
-    assert done.returncode == 0, done
 
 
 def test_the_farm_serves(farm: Farm) -> None:
@@ -119,35 +108,6 @@ def test_a_killed_daemon_under_load_is_noticed_by_nobody(farm: Farm) -> None:
 @pytest.mark.rotates(1)
 def test_planned_changes_reset_nothing(farm: Farm) -> None:
     change_in_order(farm)
-
-
-def change_in_order(farm: Farm) -> None:
-    """One after another, so that some buckets have moved twice while connections of every owner live on."""
-    with traffic(farm, connections=120) as running:
-        before = running.tally()
-        farm.lab.api("node1").drain("node2")
-        farm.wait_serving(["node1", "node3"])
-        drained = time.time_ns()
-        time.sleep(1)
-        assert running.answered_by(drained) == {"node1", "node3"}
-        assert running.tally().open_by_node["node2"] == before.open_by_node["node2"] > 0
-        farm.lab.api("node2").set_weight("node1", 20)
-        farm.wait("node1 has a sixth", lambda: farm.buckets("node3")["node1"] <= BUCKETS // 6 + 1)
-        time.sleep(1)
-        farm.lab.api("node3").ready("node2")
-        farm.lab.api("node2").set_weight("node1", 100)
-        farm.wait("all share alike", lambda: min(farm.buckets("node3").values()) >= BUCKETS // 3)
-        farm.lab.api("node1").drain("node3")
-        farm.wait("node3 is drained", lambda: farm.buckets("node1")["node3"] == 0)
-        running.wait_requests(500)
-        after = running.tally().since(before)
-        assert after.whole, after
-        if farm.lab.plan.delivery is Delivery.DIRECTED:
-            assert sum(counted(farm, node, "sent-to-previous") for node in NODES) > 0
-        farm.lab.api("node1").ready("node3")
-        farm.wait_serving(NODES)
-        time.sleep(1)
-        assert running.tally().since(before).whole
 
 
 @pytest.mark.rotates(1)

@@ -19,7 +19,7 @@ from farmd.operations import deploy as operation
 from farmd.operations.clients import Clients
 from farmd.operations.progress import run
 from farmd.operations.record import OperationRecord
-from tests.lab.test_sync import NODES, codes, farmctl, home, must
+from tests.support.lab.sync import NODES, codes, farmctl, home, must
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -28,8 +28,8 @@ from tests.health import unhealthy
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
-from tests.lab.test_faults import NODES, part_pid
 from tests.lab.traffic import PATIENCE_S
+from tests.support.lab.faults import NODES, part_pid
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -11,48 +11,23 @@ import pytest
 
 from farmd.base.errors import Refused
 from farmd.lab import netns, probe
-from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole
 from farmd.model.nodes import MemberState
 from tests.lab.conftest import MakeFarm
-from tests.lab.test_nat import clients_of, connect
-from tests.lab.traffic import PATIENCE_S, Traffic, clients_there, traffic
+from tests.lab.traffic import PATIENCE_S, clients_there, traffic
+from tests.support.lab.faults import (
+    NODES,
+    come_back,
+    part_pid,
+    survive,
+)
+from tests.support.lab.nat import clients_of, connect
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
-NODES = ["node1", "node2", "node3"]
 STOP_BOUND_MS = 2000
 """A filter on its own stops after its lease of 500 ms; on a busy machine the observer may hear of it late."""
-
-
-def survive(running: Traffic, node: str, break_it: Callable[[str], None]) -> int:
-    """Break `node`; the others must take over, and only connections of `node` may be lost. The time of the fault."""
-    before = running.tally()
-    began = time.time_ns()
-    break_it(node)
-    fault = time.time_ns()  # On a busy machine, breaking it takes a while.
-    running.wait_recovered(node, began)
-    running.farm.wait_serving([name for name in NODES if name != node], seconds=PATIENCE_S)
-    time.sleep(1)
-    since = running.tally().since(before)
-    assert since.lost_except(node) == 0, since
-    assert since.strays == 0, since
-    return fault
-
-
-def come_back(running: Traffic, node: str, heal: Callable[[str], None]) -> None:
-    """Heal `node`; it must serve again, and nobody may lose a connection by that."""
-    time.sleep(2)  # let clients of the lost node find new homes
-    before = running.tally()
-    heal(node)
-    running.farm.wait_serving(NODES, seconds=60)
-    back = time.time_ns()
-    time.sleep(1)
-    running.farm.wait(f"{node} answers", lambda: node in running.answered_by(back))
-    since = running.tally().since(before)
-    assert since.lost_except(node) == 0, since
-    assert since.strays == 0, since
 
 
 def test_link_loss(make_farm: MakeFarm) -> None:
@@ -235,8 +210,3 @@ def test_a_switch_that_hangs_for_a_moment_during_a_drain(make_farm: MakeFarm) ->
         time.sleep(3)
         since = running.tally().since(before)
         assert since.whole, since
-
-
-def part_pid(farm: Farm, node: str, part: ProcessRole) -> int | None:
-    found = netns.processes(farm.lab.plan.host(node).namespace)
-    return next((process.pid for process in found if process.part is part), None)

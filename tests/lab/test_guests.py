@@ -14,9 +14,9 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP, VIP6
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
-from tests.lab.test_faults import NODES
-from tests.lab.test_host import move_to_a_bridge
 from tests.lab.traffic import PATIENCE_S
+from tests.support.lab.faults import NODES
+from tests.support.lab.host import move_to_a_bridge
 from tests.unit.namespaces import Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

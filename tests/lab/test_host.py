@@ -31,29 +31,19 @@ from tests.lab.builds import edit
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of
 from tests.lab.reloads import file_of, reload, wait_in_force
-from tests.lab.test_delivery import url_of
-from tests.lab.test_faults import NODES
 from tests.lab.traffic import PATIENCE_S, curl, traffic
+from tests.support.lab.delivery import url_of
+from tests.support.lab.faults import NODES
+from tests.support.lab.host import (
+    ANNOUNCE,
+    FORGE,
+    everybody_is_served,
+    has_told,
+    move_to_a_bridge,
+    on,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
-
-
-def on(farm: Farm, host: str, *argv: str) -> str:
-    """What a command on a host printed; it must succeed."""
-    done = farm.lab.exec(host, argv)
-    assert done.returncode == 0, done
-    return done.stdout
-
-
-def everybody_is_served(farm: Farm) -> bool:
-    """30 new connections by IPv4 and IPv6, spread over all nodes."""
-    urls = [url_of(vip, PORT_BY_CONNECTION) for vip in (VIP, VIP6) * 15]
-    status, said = curl(farm, "client1", *urls, "-m", "1", "--fail-early", "-H", "Connection: close")
-    return status == 0 and set(said.split()) == set(NODES)
-
-
-def has_told(farm: Farm, node: str, kind: str) -> bool:
-    return bool(farm.first_event(node, kind, after=0))
 
 
 def wait_first_problem(farm: Farm, node: str, words: str):
@@ -210,15 +200,6 @@ def test_an_interface_with_another_name_is_followed_where_farm_toml_names_none(m
     farm.wait_serving(NODES, seconds=PATIENCE_S)
 
 
-def move_to_a_bridge(farm: Farm, node: str) -> None:
-    """As for virtual machines. Returns when farmd has followed."""
-    host, last = farm.lab.plan.host(node), farm.last_event(node)
-    commands = ["link add br1 up type bridge", "address flush dev eth0", "link set eth0 master br1"]
-    commands += [f"address add {one} dev br1{' nodad' * (one.version == 6)}" for one in host.addresses]
-    netns.ip_batch(host.namespace, "\n".join(commands) + "\n")
-    farm.wait("farmd has followed", lambda: bool(farm.first_event(node, "filter.attached", after=last)), seconds=60)
-
-
 @pytest.mark.rotates(3, group="own farm")
 def test_a_node_follows_its_address_to_a_bridge_and_takes_over_there(make_farm: MakeFarm) -> None:
     """Of two nodes, the survivor must hear its gateway. A socket on the bridge's port would not."""
@@ -347,14 +328,6 @@ def test_a_host_that_has_the_virtual_mac_is_named(calm_farm: Farm) -> None:
         on(calm_farm, "client2", "ip", "link", "set", "eth0", "address", mac)
 
 
-FORGE = """
-import socket, sys
-wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-wire.bind(("eth0", 0))
-wire.send(b"\\xff" * 6 + bytes.fromhex(sys.argv[1]) + b"\\x88\\xb5" + bytes(46))
-"""
-
-
 @pytest.mark.rotates(3, group="shared farm")
 def test_one_frame_from_the_virtual_mac_keeps_nobody_out(calm_farm: Farm) -> None:
     """The switch brings that address to one port from then on, so the farm moves to another one."""
@@ -385,17 +358,6 @@ def test_another_host_that_has_a_vip_is_named(calm_farm: Farm) -> None:
         calm_farm.wait("node1 names it", is_named, seconds=40)
     finally:
         on(calm_farm, "client2", "ip", "address", "del", f"{VIP}/32", "dev", "eth0")
-
-
-ANNOUNCE = """
-import socket, sys
-from ipaddress import ip_address
-from farmd.host.frames.neighbour import advertisement, arp_announcement
-wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
-wire.bind(("eth0", 0))
-vip = ip_address(sys.argv[2])
-wire.send((arp_announcement if vip.version == 4 else advertisement)(bytes.fromhex(sys.argv[1]), vip))
-"""
 
 
 @pytest.mark.parametrize("vip", [VIP, VIP6])

@@ -12,9 +12,9 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import VIP, VIP6
 from tests.lab.application import PORT, LabModule
 from tests.lab.conftest import MakeFarm
-from tests.lab.test_delivery import url_of
-from tests.lab.test_modules import answers
 from tests.lab.traffic import curl
+from tests.support.lab.delivery import url_of
+from tests.support.lab.modules import answers
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

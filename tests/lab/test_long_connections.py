@@ -13,8 +13,8 @@ from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import DELIVERIES, reload, replaced, rewrite, wait_in_force
-from tests.lab.test_faults import NODES
 from tests.lab.traffic import PATIENCE_S
+from tests.support.lab.faults import NODES
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.long]
 

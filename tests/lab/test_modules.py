@@ -15,14 +15,14 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.newcomers import Fate, Newcomers
-from farmd.lab.plan import VIP
 from tests.lab.application import PORT, LabModule
 from tests.lab.conftest import MakeFarm
-from tests.lab.traffic import curl, traffic
+from tests.lab.traffic import traffic
+from tests.support.lab.modules import (
+    answers,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
-
-URL = f"http://{VIP}:{PORT}/"
 
 
 @pytest.fixture(scope="module")
@@ -33,12 +33,6 @@ def web(module_farm: MakeFarm) -> LabModule:
 
 def log_of(farm: Farm, node: str, after: int) -> str:
     return "\n".join(event["text"] for event in farm.events(node, after=after) if event["type"].startswith("module."))
-
-
-def answers(farm: Farm) -> set[str]:
-    """Who answers 40 new clients, which miss no node by chance; also "" if one gets no answer."""
-    status, said = curl(farm, "client1", *[URL] * 40, "--fail-early", "-H", "Connection: close")
-    return set(said.split()) | ({""} if status else set())
 
 
 def test_it_runs_everywhere_and_its_clients_are_shared(web: LabModule) -> None:

@@ -21,6 +21,11 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
+from tests.support.lab.nat import (
+    PORT,
+    clients_of,
+    connect,
+)
 from tests.unit.namespaces import Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -44,7 +49,6 @@ PUBLISH = f"""table ip web {{
   chain out {{ type nat hook output priority -100; {TO_CONTAINER}; }}
 }}"""
 POWER_CUT = f"table ip cut {{ chain out {{ type filter hook output priority 0; tcp dport {PORT_BY_ADDRESS} drop; }}; }}"
-PORT = 33000
 
 
 @pytest.fixture
@@ -85,26 +89,6 @@ def containers(make_farm: MakeFarm) -> Iterator[Farm]:
             netns.write_sysctls(node, {"net/ipv4/ip_forward": "1"})
             netns.nft(node, PUBLISH)
         yield farm
-
-
-def clients_of(farm: Farm, node: str) -> list[str]:
-    """Addresses of client1 that `node` serves."""
-    addresses = [str(one.ip) for one in farm.lab.plan.host("client1").addresses if one.version == 4]
-    return [one for one in addresses if farm.lab.api("node2").explain(one).data["owner"] == node]
-
-
-def connect(farm: Farm, address: str, port: int = PORT) -> socket.socket:
-    """From the one port, unless another is given."""
-
-    def work() -> socket.socket:
-        made = socket.socket()
-        made.settimeout(5)
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind((address, port))
-        made.connect((str(VIP), PORT_BY_ADDRESS))
-        return made
-
-    return netns.in_namespace(farm.lab.plan.host("client1").namespace, work)
 
 
 def answers(connection: socket.socket) -> bool:

@@ -17,22 +17,19 @@ from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
 from farmd.model.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
-from tests.lab.test_delivery import counted, url_of
-from tests.lab.test_faults import NODES
-from tests.lab.test_host import ANNOUNCE, FORGE, everybody_is_served, has_told, on
 from tests.lab.traffic import PATIENCE_S, curl
+from tests.support.lab.delivery import counted, url_of
+from tests.support.lab.faults import NODES
+from tests.support.lab.host import ANNOUNCE, FORGE, everybody_is_served, has_told, on
+from tests.support.lab.neighbours import (
+    known_mac,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 OLD_SERVER = bytes.fromhex("02fa0000beef")
 """Nobody has this MAC address any more."""
 NEW_VIP = "10.77.0.101"
-
-
-def known_mac(farm: Farm, client: str, vip: Address | str) -> bytes | None:
-    """Where a client's kernel believes `vip` to be."""
-    words = farm.lab.exec(client, ["ip", "neigh", "show", "to", str(vip)]).stdout.split()
-    return bytes.fromhex(words[words.index("lladdr") + 1].replace(":", "")) if "lladdr" in words else None
 
 
 def believe(farm: Farm, client: str, vip: Address | str, mac: bytes) -> None:

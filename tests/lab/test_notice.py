@@ -16,10 +16,10 @@ from farmd.lab.plan import VIP, VIP6
 from tests.lab.conftest import MakeFarm
 from tests.lab.floating import shell
 from tests.lab.reloads import file_of, reload, replaced, rewrite, wait_in_force
-from tests.lab.test_apply import ctl
-from tests.lab.test_delivery import make_neighbour
-from tests.lab.test_faults import NODES, part_pid
 from tests.promises import never
+from tests.support.lab.apply import ctl
+from tests.support.lab.delivery import make_neighbour
+from tests.support.lab.faults import NODES, part_pid
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

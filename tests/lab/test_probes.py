@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
@@ -14,8 +14,13 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP, VIP6
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, reload, rewrite, wait_in_force
-from tests.lab.test_rules import running
 from tests.lab.traffic import curl, traffic
+from tests.support.lab.probes import (
+    codes,
+    firewall,
+    sh,
+)
+from tests.support.lab.rules import running
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -76,30 +81,10 @@ def healthy(farm: Farm) -> Iterator[None]:
             print(*(f"{one['at']} {one['text']}" for one in farm.events(node)[-15:]), sep="\n")
 
 
-def sh(farm: Farm, node: str, script: str) -> None:
-    done = farm.lab.exec(node, ["sh", "-ec", script])
-    assert done.returncode == 0, done.stderr
-
-
-def codes(farm: Farm, node: str) -> set[str]:
-    return {one["code"] for one in farm.status(node)["problems"] if one["severity"] == "error"}
-
-
 def answering(farm: Farm) -> set[str]:
     """Who answers the clients; "" for one that gets no answer."""
     sources = [str(one.ip) for one in farm.lab.plan.host("client1").addresses if one.version == 4]
     return {curl(farm, "client1", f"http://{VIP}/", "--interface", source, "-m", "2")[1] for source in sources}
-
-
-@contextmanager
-def firewall(farm: Farm, nodes: list[str], rule: str, hook: str = "filter hook input priority 0") -> Iterator[None]:
-    for node in nodes:
-        sh(farm, node, f"nft 'table inet test {{ chain one {{ type {hook}; {rule}; }}; }}'")
-    try:
-        yield
-    finally:
-        for node in nodes:
-            sh(farm, node, "nft delete table inet test")
 
 
 def wait_given_away(farm: Farm, node: str, code: str) -> None:

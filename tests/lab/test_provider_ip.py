@@ -17,7 +17,7 @@ from farmd.lab.plan import PORT_BY_ADDRESS, Routing
 from tests.lab.conftest import MakeFarm
 from tests.lab.floating import NODES, described_on_failure, owner, wait_owner
 from tests.lab.traffic import curl
-from tests.unit.config.test_ocf import hetzner_template
+from tests.support.config.ocf import hetzner_template
 from tests.unit.modules.hetzner_api import READ_ONLY, TOKEN, HetznerApi
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

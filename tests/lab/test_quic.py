@@ -21,8 +21,8 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP, VIP6
 from tests.lab.conftest import MakeFarm
-from tests.lab.test_rules import held
 from tests.lab.traffic import PATIENCE_S
+from tests.support.lab.rules import held
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

@@ -5,8 +5,6 @@ answered twice, and no node leaves the farm."""
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,15 +15,16 @@ from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, PORT_BY_CONNECTION, VIP, VIRTUAL_MAC
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import DELIVERIES, Edit, file_of, reload, replaced, rewrite, wait_in_force
-from tests.lab.test_delivery import make_neighbour, url_of
-from tests.lab.test_neighbours import known_mac
-from tests.lab.traffic import curl, traffic
+from tests.lab.traffic import curl
+from tests.support.lab.delivery import make_neighbour, url_of
+from tests.support.lab.neighbours import known_mac
+from tests.support.lab.reload import (
+    nobody_notices,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
 NODES = ["node1", "node2", "node3"]
-TROUBLE = {"member.left", "member.failed", "lease.lost", "engine.lost", "engine.replaced"}
-TROUBLE |= {"vip.claimed"}
 
 
 @pytest.fixture(scope="module")
@@ -50,22 +49,6 @@ CHANGES: dict[str, Edit] = {
     "the timing": replaced('timing = "default"', 'timing = "fast"'),
     "the voters": replaced("[farm]\n", '[farm]\nvoters = ["node1"]\n'),
 }
-
-
-@contextmanager
-def nobody_notices(farm: Farm, *, moves: bool = False) -> Iterator[None]:
-    """What happens within is in force everywhere at the end, and neither clients nor the view have noticed."""
-    nodes = [host.name for host in farm.lab.plan.serving]
-    before, last = farm.status("node1")["config_hash"], {node: farm.last_event(node) for node in nodes}
-    with traffic(farm, moves=moves) as running:
-        tally = running.tally()
-        yield
-        wait_in_force(farm, nodes, before)
-        since = running.tally().since(tally)
-        told = {node: farm.events(node, after=last[node]) for node in nodes}
-        assert since.whole, (since, told)
-    for node, events in told.items():
-        assert not TROUBLE & {event["type"] for event in events}, (node, events)
 
 
 @pytest.mark.parametrize("what", CHANGES)

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 
 import pytest
 
@@ -18,6 +18,10 @@ from farmd.model.explanation import Explanation
 from farmd.model.question import PacketKind
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl
+from tests.support.lab.rules import (
+    held,
+    running,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -141,16 +145,6 @@ def nginx_command(farm: Farm, node: str) -> list[str]:
     return ["nginx", "-p", f"{folder}/", "-c", str(config), "-e", f"{folder}/range.log"]
 
 
-@contextmanager
-def running(farm: Farm, node: str, argv: list[str]) -> Iterator[None]:
-    with subprocess.Popen(farm.lab.command(node, argv), stdout=subprocess.DEVNULL) as process:
-        try:
-            yield
-        finally:
-            process.terminate()
-            process.wait(10)
-
-
 def addresses(farm: Farm, version: int) -> list[tuple[str, str]]:
     """(client, one of its addresses)."""
     hosts = farm.lab.plan.client_hosts
@@ -244,7 +238,3 @@ def test_drain_waits_for_connections_of_a_range(farm: Farm) -> None:
     farm.wait("nothing is left", lambda: held(farm, owner) == 0, seconds=PATIENCE_S)
     farm.lab.api(owner).ready(owner)
     farm.wait_serving(NODES, seconds=60)
-
-
-def held(farm: Farm, node: str) -> int | None:
-    return next(one["held_connections"] for one in farm.status(node)["members"] if one["name"] == node)

@@ -11,9 +11,9 @@ from farmd.lab import netns
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP
 from tests.lab.conftest import MakeFarm
-from tests.lab.test_delivery import url_of
-from tests.lab.test_host import everybody_is_served, on
 from tests.lab.traffic import curl
+from tests.support.lab.delivery import url_of
+from tests.support.lab.host import everybody_is_served, on
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

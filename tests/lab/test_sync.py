@@ -8,18 +8,22 @@ import os
 import pty
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from farmd.client import Client
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from tests import forkserver
+from tests.support.lab.sync import (
+    NODES,
+    codes,
+    farmctl,
+    home,
+    must,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
-NODES = ["node1", "node2", "node3"]
 SHARED = """
 [[shared]]
 path = "site"
@@ -27,29 +31,11 @@ validate_command = 'test ! -e "$FARMD_PATH.refuses"'
 """
 
 
-def farmctl(farm: Farm, node: str, *words: str) -> subprocess.CompletedProcess[str]:
-    return forkserver.run("farmd.cli", "--socket", str(farm.lab.api(node).path), *words, timeout_s=300)
-
-
-def must(farm: Farm, node: str, *words: str) -> str:
-    done = farmctl(farm, node, *words)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
-def home(farm: Farm, node: str) -> Path:
-    return farm.lab.plan.home(farm.lab.plan.host(node))
-
-
 def share(farm: Farm, tables: str = SHARED) -> None:
     text = (home(farm, "node1") / "farm.toml").read_text()
     Client(farm.lab.api("node1").path, 60).change_configuration(farm_toml=tables.join((text, "\n")))
     nodes = [host.name for host in farm.lab.plan.serving]
     farm.wait("each has an agent", lambda: all(farm.lab.api(n).sync().data["paths"] for n in nodes), seconds=60)
-
-
-def codes(farm: Farm, node: str) -> set[str]:
-    return {one["code"] for one in farm.status(node)["problems"]}
 
 
 def owners(farm: Farm) -> set[str]:

@@ -18,10 +18,10 @@ from farmd.lab.netns import ProcessRole
 from tests.lab.builds import ROOT, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
-from tests.lab.test_apply import NODES, PATIENCE_S, ctl
-from tests.lab.test_faults import part_pid
-from tests.lab.test_reload import nobody_notices
 from tests.released import recordings
+from tests.support.lab.apply import NODES, PATIENCE_S, ctl
+from tests.support.lab.faults import part_pid
+from tests.support.lab.reload import nobody_notices
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

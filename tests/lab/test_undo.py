@@ -12,8 +12,8 @@ import pytest
 from farmd.lab.farm import Farm
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of
-from tests.lab.test_apply import PATIENCE_S, ctl, ports, with_port
 from tests.lab.traffic import traffic
+from tests.support.lab.apply import PATIENCE_S, ctl, ports, with_port
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(400)]
 

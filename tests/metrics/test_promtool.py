@@ -17,7 +17,7 @@ from farmd.metrics.families import _cause_labels, families
 from tests.metrics.running import FILES, promtool
 from tests.servers.documents import recipe
 from tests.support.diagnosing import recorded
-from tests.unit.metrics.test_families import NODE, everything
+from tests.support.metrics.families import NODE, everything
 
 HERE = Path(__file__).parent
 

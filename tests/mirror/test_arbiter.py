@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from farmd.config.mirror.reader import load, save
+from tests.mirror.support.loss import Writer
 from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.test_loss import Writer
 from tests.promises import never
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

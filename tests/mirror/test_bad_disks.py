@@ -19,11 +19,11 @@ from farmd.base.files.handles import scoped
 from farmd.mirror.datapath.directories import guard_all
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import UNTRUSTED
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.pair import stop
+from tests.mirror.support.sharing import DISKS, Btrfs, Xfs, rot, run
 from tests.mirror.support.writing import until
-from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import DISKS, Btrfs, Xfs, rot, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(6, group="variants")

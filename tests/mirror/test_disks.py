@@ -3,15 +3,12 @@
 
 from __future__ import annotations
 
-import mmap
 import os
 import re
 import signal
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -20,43 +17,18 @@ from farmd.config.mirror.reader import WANTED
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import top
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
+from tests.mirror.support.disks import (
+    DISKS,
+    TABLE,
+    on_disk,
+    sick,
+    write,
+)
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.power import VolatileDisk
-from tests.mirror.support.volatile import SICK
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(6, group="variants")
-
-DISKS = {1: "256M", 2: "256M"}
-TABLE = SICK * 50_000
-
-
-@contextmanager
-def sick(node: MirrorNode) -> Iterator[None]:
-    """Its disk fails what `TABLE` has."""
-    assert node.disk is not None
-    mark = node.disk.image.with_suffix(".sick")
-    mark.touch()
-    try:
-        yield
-    finally:
-        mark.unlink()
-
-
-def write(path: Path, data: bytes) -> None:
-    with path.open("wb", buffering=0) as file:
-        file.write(data)
-        os.fsync(file.fileno())
-
-
-def on_disk(path: Path) -> bytes:
-    """What the disk has, past the page cache."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECT)
-    try:
-        with mmap.mmap(-1, 1 << 20) as room:  # begins on a page
-            return room[: os.preadv(fd, [room], 0)]
-    finally:
-        os.close(fd)
 
 
 @rotates

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
-from tests.mirror.test_disks import write
 from tests.unit.findings.worded import mirror_problems
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

@@ -23,30 +23,26 @@ from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, ExtentKind, Mark, extent_of_name
 from farmd.mirror.resync.frames import FrameSocket, Op
 from farmd.trees import beneath
+from tests.mirror.support.failback import (
+    KILLS,
+    SEEDS,
+    act,
+    files,
+    poke,
+)
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated
-from tests.mirror.support.operations import Actor, Planner, prepare
+from tests.mirror.support.operations import prepare
 from tests.mirror.support.pair import DEADLINE_S, MIRROR, connected, stop
 from tests.mirror.support.writing import until
 
 pytestmark = pytest.mark.root
-
-KILLS = int(os.environ.get("FARMD_MIRROR_FAILBACKS", "4"))
-SEEDS = range(max(3, KILLS // 2))
 
 
 @pytest.fixture(name="pair")
 def _pair() -> Iterator[LogPair]:
     with LogPair() as pair:
         yield pair
-
-
-def act(root: Path, seed: int, count: int) -> None:
-    """Random operations of all kinds, by several users."""
-    actor, planner = Actor(root), Planner(seed)
-    for _ in range(count):
-        actor.act(planner.draw())
-    actor.close()
 
 
 @contextmanager
@@ -65,21 +61,6 @@ def busy(root: Path, work: Callable[[Path], None]) -> Iterator[None]:
     finally:
         os.kill(pid, signal.SIGKILL)
         os.waitpid(pid, 0)
-
-
-def files(root: Path, count: int, size: int = 3000) -> list[Path]:
-    made = [root / f"d{number % 10}" / f"f{number}" for number in range(count)]
-    for number, path in enumerate(made):
-        path.parent.mkdir(exist_ok=True)
-        path.write_bytes(os.urandom(size) + str(number).encode())
-    return made
-
-
-def poke(path: Path, offset: int, data: bytes) -> None:
-    """Change a file in place; its size and, often, its modification time stay."""
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(data)
 
 
 def test_only_what_changed_travels(pair: LogPair) -> None:

@@ -11,10 +11,10 @@ import pytest
 
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.node.local.journal import NodeJournal
+from tests.mirror.support.failback import SEEDS, act, files, poke
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.operations import prepare
 from tests.mirror.support.pair import MIRROR
-from tests.mirror.test_failback import SEEDS, act, files, poke
 
 pytestmark = pytest.mark.root
 

@@ -15,10 +15,10 @@ from farmd.base.files import handles
 from farmd.mirror.activitylog import journal_file
 from farmd.mirror.activitylog.extents import Bitmap, Extent, ExtentKind, Mark
 from farmd.trees import beneath
+from tests.mirror.support.failback import poke
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import mutated
 from tests.mirror.support.pair import MIRROR
-from tests.mirror.test_failback import poke
 
 pytestmark = pytest.mark.root
 

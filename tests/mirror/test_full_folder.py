@@ -14,10 +14,10 @@ import pytest
 from farmd.config.mirror.reader import WANTED
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import UNTRUSTED, VERIFY_FINDING
+from tests.mirror.support.disks import DISKS, TABLE, on_disk, sick, write
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import VolatileDisk
-from tests.mirror.test_disks import DISKS, TABLE, on_disk, sick, write
-from tests.mirror.test_sharing import run
+from tests.mirror.support.sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")

@@ -18,9 +18,9 @@ from farmd.base.files.handles import scoped
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.trees import attributes
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import TwoNodes, begin, mutated
-from tests.mirror.test_disks import write
-from tests.mirror.test_patching import PLAIN, TAKEN, at, hexed
+from tests.mirror.support.patching import PLAIN, TAKEN, at, hexed
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

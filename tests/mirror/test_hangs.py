@@ -7,7 +7,7 @@ import os
 import re
 import time
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import Mock
@@ -21,14 +21,20 @@ from farmd.mirror.activitylog.extents import Extent, ExtentKind
 from farmd.mirror.activitylog.inode_paths import hides_unreadable
 from farmd.mirror.datapath.guard_mounts import is_guarded
 from farmd.trees.beneath import handle_of, remove_tree
-from tests.checksum.test_long_paths import link_in_the_deepest_directory
 from tests.health import unhealthy
+from tests.mirror.support.disks import write
+from tests.mirror.support.hangs import (
+    SLOW_LAST_PASS,
+    frozen,
+    silent,
+    takes_over,
+)
 from tests.mirror.support.logpair import LogPair
-from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.sharing import DISKS, Btrfs, run
 from tests.mirror.support.writing import until
-from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import DISKS, Btrfs, run
+from tests.support.checksum.long_paths import link_in_the_deepest_directory
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(3, group="variants")
@@ -119,32 +125,6 @@ def test_a_primary_tells_that_its_data_disk_hangs_and_that_it_answers_again() ->
         one.wait("healthy again", lambda status: not status["trouble"])
         assert told() == ["mirror.disk-hangs", "mirror.disk-answers"]
         equal(nodes, one)
-
-
-@contextmanager
-def frozen(node: MirrorNode) -> Iterator[None]:
-    """Its second file system takes no changes."""
-    run("fsfreeze", "--freeze", node.second)
-    try:
-        yield
-    finally:
-        run("fsfreeze", "--unfreeze", node.second)
-
-
-@contextmanager
-def silent(node: MirrorNode) -> Iterator[None]:
-    """The device of its replica, its record and its logs answers nothing."""
-    assert isinstance(node.disk, VolatileDisk)
-    with node.disk.hanging():
-        yield
-
-
-def takes_over(nodes: TwoNodes, waiting: Future[None]) -> None:
-    """Node 2 serves with all that was committed, and the write that waited on node 1 has failed."""
-    nodes.two.wait("primary", lambda status: status["role"] == "primary")
-    assert isinstance(waiting.exception(30), OSError)
-    assert (nodes.two.directories[-1] / "table").read_bytes() == b"committed"
-    write(nodes.two.directories[-1] / "table", b"committed later")
 
 
 @pytest.mark.parametrize("by", ["itself", "swap"])
@@ -315,20 +295,6 @@ def test_a_resync_begins_although_its_snapshot_takes_long(tmp_path: Path) -> Non
         two.ctl("start")
         equal(nodes, one)
         until("the snapshot is gone", lambda: not (two.home / ".data.farmd-snapshot").exists())
-
-
-# Each last pass of a comparison takes longer by as many seconds as the file `delay` says.
-SLOW_LAST_PASS = """
-import asyncio, pathlib
-from farmd.mirror.node.replication.resync import Resync
-
-async def run_pass(resync, *arguments, run=Resync.run_pass, **more):
-    if resync.running and resync.running.freezes_changes:
-        await asyncio.sleep(float(pathlib.Path({delay!r}).read_text()))
-    return await run(resync, *arguments, **more)
-
-Resync.run_pass = run_pass
-"""
 
 
 @rotates

@@ -21,7 +21,7 @@ from farmd.mirror.datapath.kernel_mounts import mounted_in, top, unmount_all
 from farmd.mirror.datapath.mount_places import BACKING
 from farmd.mirror.datapath.mount_places import mounts as mounts_of
 from tests.mirror.support.nodes import TwoNodes, begin, equal
-from tests.mirror.test_sharing import run
+from tests.mirror.support.sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")

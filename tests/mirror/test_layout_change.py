@@ -19,7 +19,7 @@ from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.kernel_mounts import FUSE_TYPE, is_ours, layers
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.test_sharing import run
+from tests.mirror.support.sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(1, group="variants")

@@ -23,6 +23,9 @@ from farmd.mirror.datapath.filesystem import EventKind, MirrorFileSystem, MountS
 from farmd.mirror.datapath.kernel_mounts import abort
 from tests.checksum.rig import disk
 from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.loss import (
+    Writer,
+)
 from tests.mirror.support.pair import MIRROR, EngineError, EngineProcess, Pair, connected, stop
 from tests.mirror.support.power import Disk
 from tests.mirror.support.trees import differences
@@ -37,21 +40,6 @@ def _pair() -> Iterator[Pair]:
     with Pair() as pair:
         pair.join()
         yield pair
-
-
-class Writer(threading.Thread):
-    """One write, whose end can be waited for."""
-
-    def __init__(self, path: Path, data: bytes = b"written") -> None:
-        super().__init__(daemon=True)
-        self._path, self._data = path, data
-        self.error: OSError | None = None
-
-    def run(self) -> None:
-        try:
-            self._path.write_bytes(self._data)
-        except OSError as error:
-            self.error = error
 
 
 def test_a_lost_peer_holds_writers_until_the_decision_to_go_alone(pair: Pair) -> None:

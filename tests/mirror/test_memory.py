@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,8 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.mirror.support.logpair import LogPair
+from tests.mirror.support.loss import Writer
+from tests.mirror.support.memory import (
+    preload_library,
+)
 from tests.mirror.support.pair import EngineError, Pair, connected
-from tests.mirror.test_loss import Writer
 
 pytestmark = pytest.mark.root
 REQUESTS = 12
@@ -32,12 +34,6 @@ class Maker(Writer):
             self._path.mkdir()
         except OSError as error:
             self.error = error
-
-
-def preload_library(name: str, folder: Path) -> str:
-    source, library = Path(__file__).parent / f"support/{name}.c", folder / f"{name}.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-Wall", "-Werror", source, "-o", library], check=True)
-    return str(library)
 
 
 @pytest.fixture(name="arm")

@@ -25,11 +25,11 @@ import pytest
 
 from farmd.base.files.handles import scoped
 from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.memory import preload_library
 from tests.mirror.support.operations import name_fd
 from tests.mirror.support.pair import EngineError, EngineProcess, Pair, connected
 from tests.mirror.support.trees import differences
 from tests.mirror.support.writing import until
-from tests.mirror.test_memory import preload_library
 
 pytestmark = pytest.mark.root
 LATE = 0

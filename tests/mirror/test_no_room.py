@@ -18,10 +18,10 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import NO_BALLOT
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import TwoNodes, begin, equal
 from tests.mirror.support.power import Disk
-from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import Btrfs, Xfs, run
+from tests.mirror.support.sharing import Btrfs, Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(3, group="variants")

@@ -14,10 +14,10 @@ from farmd.config.mirror.reader import Directory
 from farmd.mirror.datapath.kernel_mounts import mounted_in
 from farmd.mirror.datapath.mount_places import new_mounts
 from farmd.mirror.node.local import own_files
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
+from tests.mirror.support.sharing import Xfs, run
 from tests.mirror.support.trees import differences
-from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")

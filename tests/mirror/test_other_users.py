@@ -31,7 +31,7 @@ from farmd.trees.undo.log import UndoLog
 from farmd.trees.undo.rollback import Rollback
 from tests.mirror.support.images import PlainImage
 from tests.mirror.support.nodes import Failed, TwoNodes, begin
-from tests.mirror.test_sharing import Xfs, run
+from tests.mirror.support.sharing import Xfs, run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(1, group="variants")

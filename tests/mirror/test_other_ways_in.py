@@ -13,7 +13,7 @@ import pytest
 
 from farmd.mirror.datapath.guard_mounts import is_guarded
 from tests.mirror.support.nodes import TwoNodes, begin
-from tests.mirror.test_sharing import run
+from tests.mirror.support.sharing import run
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(1, group="variants")

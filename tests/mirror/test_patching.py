@@ -16,7 +16,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -24,11 +23,14 @@ from farmd.base.errors import FarmError
 from farmd.mirror.node.local.journal import as_memory_file
 from farmd.mirror.resync.frames import FrameSocket, Meta, Op
 from tests.mirror.support.pair import EngineProcess
+from tests.mirror.support.patching import (
+    PLAIN,
+    TAKEN,
+    at,
+    hexed,
+)
 
 pytestmark = pytest.mark.root
-
-PLAIN = {"m": 0o644, "u": 0, "g": 0, "t": 1_700_000_000_000_000_000}
-TAKEN = {"m": 0o666, "u": 1234, "g": 1234, "t": 1}
 
 
 class Target:
@@ -98,14 +100,6 @@ def _target(tmp_path: Path) -> Iterator[Target]:
         yield target
     finally:
         target.close()
-
-
-def at(path: str, **more: Any) -> Meta:
-    return {"p": path.encode().hex(), "n": 1, "a": PLAIN, "size": 3, "whole": True, "r": [], **more}
-
-
-def hexed(text: str) -> str:
-    return text.encode().hex()
 
 
 LEADS_OUT = ["..", "../outside/victim", "folder/../../outside/victim", "/etc/passwd", "out/victim", "up/outside/victim"]

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.protocol.record import decode_slots
+from tests.mirror.support.disks import write
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
-from tests.mirror.test_disks import write
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(2, group="variants")

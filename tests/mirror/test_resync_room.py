@@ -15,8 +15,8 @@ import pytest
 from tests.checksum import rig
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.power import Disk
+from tests.mirror.support.sharing import Xfs
 from tests.mirror.support.trees import differences
-from tests.mirror.test_sharing import Xfs
 
 pytestmark = pytest.mark.root
 

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from farmd.config.mirror.reader import FILE
+from tests.mirror.support.disks import write
+from tests.mirror.support.hangs import SLOW_LAST_PASS, frozen, silent, takes_over
 from tests.mirror.support.nodes import TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import VolatileDisk
-from tests.mirror.test_disks import write
-from tests.mirror.test_hangs import SLOW_LAST_PASS, frozen, silent, takes_over
 
 pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.real_time]
 rotates = pytest.mark.rotates(1, group="variants")

@@ -36,7 +36,7 @@ from farmd.mirror.node.local.clone import DirectoryClone, ImageClone
 from farmd.sandbox.job import SandboxJob
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 from tests.mirror.support.power import Disk
-from tests.mirror.test_sharing import Xfs
+from tests.mirror.support.sharing import Xfs
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(1, group="variants")

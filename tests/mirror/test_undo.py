@@ -15,14 +15,14 @@ import pytest
 
 from farmd.mirror.resync.round import RoundWork
 from farmd.trees.walk import walk
+from tests.mirror.support.disks import write
 from tests.mirror.support.logpair import LogPair
 from tests.mirror.support.nodes import Failed, TwoNodes, begin, equal, mutated
 from tests.mirror.support.operations import Actor, Planner, prepare
 from tests.mirror.support.power import VolatileDisk
+from tests.mirror.support.sharing import cut_a_resync
 from tests.mirror.support.trees import describe, differences
 from tests.mirror.support.writing import until
-from tests.mirror.test_disks import write
-from tests.mirror.test_sharing import cut_a_resync
 from tests.sim.mirror.undo import UndoHistory, scramble
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]

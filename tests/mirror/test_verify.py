@@ -22,8 +22,8 @@ from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
 from tests.mirror.support.nodes import Failed, MirrorNode, TwoNodes, begin, mutated
 from tests.mirror.support.power import sync_file_system
+from tests.mirror.support.resync import _load
 from tests.mirror.support.trees import differences
-from tests.mirror.test_resync import _load
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 rotates = pytest.mark.rotates(6, group="variants")

@@ -14,8 +14,9 @@ from scapy.layers.l2 import Ether
 from tests.native.packets import Generator
 from tests.native.sockets import State
 from tests.native.worlds import WORLDS
-from tests.packet import test_decision, test_headers, test_neighbours, test_sessions, test_sockets
 from tests.packet.rig import CLIENT4, CLIENT_MAC, VIRTUAL_MAC
+from tests.support.packet import decision, headers, neighbours, sockets
+from tests.support.packet import sessions as udp_sessions
 
 GENERATED = 60
 """For each farm."""
@@ -28,18 +29,18 @@ HEAD_BYTES = 8
 def rows() -> Iterator[list[bytes]]:
     """The frames of each row of the packet tests' tables."""
     for version in (4, 6):
-        for kind in (*test_decision.FLAGS, "udp", "echo"):
+        for kind in (*decision.FLAGS, "udp", "echo"):
             for port in (80, 8080):
-                yield [test_decision.packet(kind, version, port)]
-    for table in (test_headers.WELL_FORMED, test_headers.ERRORS):
+                yield [decision.packet(kind, version, port)]
+    for table in (headers.WELL_FORMED, headers.ERRORS):
         yield from ([bytes(packet)] for packet, _ in table.values())
-    for lies in (test_headers.LYING, test_headers.UNKNOWN):
+    for lies in (headers.LYING, headers.UNKNOWN):
         yield from ([bytes(packet)] for packet in lies.values())
-    yield from ([test_headers.chain(length)] for length in range(8))
-    yield test_headers.TestFragments.pieces()
-    yield [test_neighbours.arp()]
-    yield from ([frame] for frame in test_neighbours.ARP_OF_OTHERS.values())
-    yield from ([question] for question, _ in test_neighbours.ND.values())
+    yield from ([headers.chain(length)] for length in range(8))
+    yield headers.pieces()
+    yield [neighbours.arp()]
+    yield from ([frame] for frame in neighbours.ARP_OF_OTHERS.values())
+    yield from ([question] for question, _ in neighbours.ND.values())
 
 
 def packed(frames: Sequence[bytes], farm: int = 0, split: int = 0, socket: int = 0, socket_at: int = 0) -> bytes:
@@ -53,8 +54,8 @@ def sessions() -> Iterator[list[bytes]]:
     vip = next(vip for vip in WORLDS[BY_PORT].vips if vip.version == 4)
     ip = Ether(dst=VIRTUAL_MAC, src=CLIENT_MAC) / IP(src=CLIENT4, dst=str(vip))
     renamed = [b"\xc3\0\0\0\1\x08" + name + bytes(60) for name in (b"made up.", b"server's")]
-    for port, *payloads in (*test_sessions.PROTOCOLS.values(), (test_sessions.QUIC, *renamed)):
-        udp = UDP(sport=41000, dport=port if port == test_sessions.QUIC else 65535)
+    for port, *payloads in (*udp_sessions.PROTOCOLS.values(), (udp_sessions.QUIC, *renamed)):
+        udp = UDP(sport=41000, dport=port if port == udp_sessions.QUIC else 65535)
         yield [bytes(ip / udp / payload) for payload in payloads]
 
 
@@ -68,7 +69,7 @@ def seeds() -> Iterator[bytes]:
         yield packed(frames)
         yield packed(frames, split=1, socket=1 + number % 12)
     for version, flags, state, socket_at in product((4, 6), ("S", "A", "FA"), State, range(3)):
-        segments = [test_sockets.segment(version, cport, flags) for cport in range(41000, 41004)]
+        segments = [sockets.segment(version, cport, flags) for cport in range(41000, 41004)]
         yield packed(segments * 2, split=1, socket=state, socket_at=socket_at)
     for farm, world in enumerate(WORLDS):
         generator = Generator(world, "corpus")

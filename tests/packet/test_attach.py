@@ -38,8 +38,8 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
-from tests.packet.test_decision import packet
 from tests.raising import raises_kind
+from tests.support.packet.decision import packet
 
 pytestmark = pytest.mark.root
 

@@ -12,12 +12,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from ipaddress import ip_address
-from pathlib import Path
 
 import pytest
 
 from farmd.base.clock import boot_ns
-from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
 from farmd.filter.fence import LocalPrograms
@@ -31,14 +29,17 @@ from farmd.host.net import conntrack
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
+from tests.support.packet.fence import (
+    FENCED,
+    MODULE,
+    OPEN,
+    connection,
+    hears,
+)
 
 pytestmark = pytest.mark.root
 
-FENCED, OPEN = 8080, 80
-"""Ports of group 1, which is a mirror's, and of group 0."""
 TCP_REPAIR = 19
-PAIR = PairConfig(("node1", "node2"), ("/srv/db",))
-MODULE = ModuleConfig("heavy", Path("/nowhere"), ModuleMode.MIRROR, pair=PAIR)
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -50,25 +51,6 @@ def addresses(loaded: Rig) -> None:
     loaded.node.ip(f"addr add {NODE4}/24 dev eth0")
     loaded.node.ip(f"neigh add {CLIENT4} lladdr {CLIENT_MAC} dev eth0")
     loaded.client.ip(f"addr add {CLIENT4}/24 dev eth0")
-
-
-@contextmanager
-def connection(rig: Rig, port: int) -> Iterator[tuple[socket.socket, socket.socket]]:
-    """The server's end and the client's end, which has a short patience."""
-    with (
-        rig.run(socket.create_server, (VIP4, port)) as listening,
-        rig.client.run(socket.create_connection, (VIP4, port), 20) as client,
-        listening.accept()[0] as server,
-    ):
-        client.settimeout(0.5)
-        yield server, client
-
-
-def hears(client: socket.socket, text: bytes) -> bool:
-    try:
-        return client.recv(100) == text
-    except TimeoutError:
-        return False
 
 
 @pytest.mark.parametrize("why", ["lease", "owner"])

@@ -27,7 +27,6 @@ from farmd.filter.syns import KernelSyns
 from farmd.host.frames import neighbour
 from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
 from farmd.model.nodes import NodeId
-from tests.packet import test_decision, test_sockets
 from tests.packet.rig import (
     CLIENT4,
     CLIENT6,
@@ -43,8 +42,9 @@ from tests.packet.rig import (
     mac_bytes,
     with_mac,
 )
-from tests.packet.test_decision import RULE, rows
-from tests.packet.test_neighbours import arp, solicitation
+from tests.support.packet import decision, sockets
+from tests.support.packet.decision import RULE, rows
+from tests.support.packet.neighbours import arp, solicitation
 
 pytestmark = [pytest.mark.root, pytest.mark.usefixtures("local_addresses")]
 
@@ -122,7 +122,7 @@ def directed(loaded: Rig, opened: tuple[KernelRoutes, KernelBitmaps]) -> Iterato
 
 def packet(kind: str, version: int, port: int = 80, *, detour: bool = False) -> bytes:
     """As clients send it who know this node alone."""
-    return with_mac(test_decision.packet(kind, version, port, detour=detour), destination=NODE_MAC)
+    return with_mac(decision.packet(kind, version, port, detour=detour), destination=NODE_MAC)
 
 
 def marked(frame: bytes, trail: int, node: int = 5) -> bytes:
@@ -459,10 +459,10 @@ class TestSockets:
     @pytest.mark.parametrize("trail", [0, 1, 2 | SEARCH])
     @BOTH_WAYS
     def test_a_claimed_segment_stays(self, directed: DirectedRig, version: int, trail: int, sent_on) -> None:
-        rig, rule = directed.rig, test_sockets.RULE[version]
-        with test_sockets.connection(rig, version) as (_, _, cport):
+        rig, rule = directed.rig, sockets.RULE[version]
+        with sockets.connection(rig, version) as (_, _, cport):
             ours, other = (
-                with_mac(test_sockets.segment(version, port, "A"), destination=NODE_MAC) for port in (cport, cport ^ 1)
+                with_mac(sockets.segment(version, port, "A"), destination=NODE_MAC) for port in (cport, cport ^ 1)
             )
             if trail:
                 ours, other = sent_on(ours, trail), sent_on(other, trail)
@@ -475,12 +475,12 @@ class TestSockets:
             expect_sent(rig, other, "sent-to-previous", rule, hop)
 
     def test_icmp_errors_look_for_their_connection(self, directed: DirectedRig, version: int) -> None:
-        rig, rule = directed.rig, test_sockets.RULE[version]
-        with test_sockets.connection(rig, version) as (_, _, cport):
+        rig, rule = directed.rig, sockets.RULE[version]
+        with sockets.connection(rig, version) as (_, _, cport):
             for state, here in (("held", "accept-held-socket"), ("own+fresh", "accept-fresh-socket")):
                 rig.state(state)
                 ours, other = (
-                    with_mac(test_sockets.too_big(version, port), destination=NODE_MAC) for port in (cport, cport ^ 1)
+                    with_mac(sockets.too_big(version, port), destination=NODE_MAC) for port in (cport, cport ^ 1)
                 )
                 expect(rig, ours, here, rule)
                 expect_sent(rig, other, "sent-to-owner" if state == "held" else "sent-to-previous", rule)

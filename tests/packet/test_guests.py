@@ -2,7 +2,7 @@
 """A container on a macvlan of the service interface is served like any client, also if the filter is in the driver."""
 
 import socket
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -11,6 +11,12 @@ from farmd.config.farm.values import AttachMode, Delivery
 from farmd.filter.routes import KernelRoutes
 from farmd.model.buckets import BUCKETS
 from tests.packet.rig import CLIENT_MAC, NODE4, NODE6, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
+from tests.support.packet.guests import (
+    connection,
+    family,
+    is_served,
+    talks,
+)
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
@@ -44,37 +50,6 @@ def guest(node: Rig):
         guest.ip(f"addr add {GUEST6}/64 dev mv0 nodad")
         yield guest
         guest.ip("link del mv0")
-
-
-def family(address: str) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in address else socket.AF_INET
-
-
-@contextmanager
-def connection(node: Rig, guest: Namespace, address: str, port: int = 80, within_s: float = 20):
-    with (
-        node.run(socket.create_server, (address, port), family=family(address)) as listening,
-        guest.run(socket.create_connection, (address, port), within_s) as client,
-        listening.accept()[0] as server,
-    ):
-        server.settimeout(20)
-        yield server, client
-
-
-def is_served(node: Rig, guest: Namespace, address: str, port: int = 80) -> bool:
-    try:
-        with connection(node, guest, address, port, within_s=0.3):
-            return True
-    except TimeoutError:
-        return False
-
-
-def talks(server: socket.socket, client: socket.socket) -> bool:
-    """In more than one segment, each way."""
-    text = bytes(range(256)) * 40
-    client.sendall(text)
-    server.sendall(server.makefile("rb").read(len(text)))
-    return client.makefile("rb").read(len(text)) == text
 
 
 def next_on_the_wire(node: Rig, guest: Namespace) -> str:

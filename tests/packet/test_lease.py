@@ -12,8 +12,8 @@ from farmd.base.clock import boot_ns
 from farmd.filter.bitmaps import KernelBitmaps
 from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from tests.packet.rig import Rig
-from tests.packet.test_decision import packet
 from tests.raising import raises_kind
+from tests.support.packet.decision import packet
 
 pytestmark = pytest.mark.root
 

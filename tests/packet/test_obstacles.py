@@ -25,7 +25,7 @@ from farmd.filter.reasons import VERDICTS
 from farmd.filter.safeguards import SafeguardCheck
 from farmd.host.vips import watch
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, VIP4, VIRTUAL_MAC, Rig, mac_bytes
-from tests.packet.test_fence import FENCED, MODULE, connection, hears
+from tests.support.packet.fence import FENCED, MODULE, connection, hears
 
 pytestmark = pytest.mark.root
 KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))

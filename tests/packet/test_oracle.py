@@ -22,7 +22,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.rules import Affinity, Protocol, Rule, RuleBook
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT6, CLIENT_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
-from tests.unit.filter.test_tables import full_farm
+from tests.support.filter.tables import full_farm
 
 pytestmark = pytest.mark.root
 

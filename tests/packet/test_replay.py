@@ -22,7 +22,7 @@ from farmd.filter.kernel import Map
 from farmd.filter.syns import KernelSyns
 from farmd.model.buckets import ALL_BUCKETS
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
-from tests.packet.test_decision import to_vip
+from tests.support.packet.decision import to_vip
 
 pytestmark = pytest.mark.root
 

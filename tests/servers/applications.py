@@ -11,7 +11,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
-from tests.servers.test_cluster import ctl
+from tests.support.servers.cluster import ctl
 
 NODES = ["node1", "node2"]
 APACHE, HAPROXY, PAGES, BOX, JOB = 8091, 8092, 8093, 8094, 8095

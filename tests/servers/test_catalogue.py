@@ -34,7 +34,7 @@ from tests.servers.applications import (
     wait_serving,
 )
 from tests.servers.conftest import MakeServers
-from tests.servers.test_cluster import ctl
+from tests.support.servers.cluster import ctl
 
 pytestmark = pytest.mark.lab
 

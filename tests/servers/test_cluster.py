@@ -6,28 +6,29 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from farmd.client import Client
-from farmd.lab.connections import Connections, Tally
+from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
-from farmd.lab.newcomers import Fate, Newcomers
-from farmd.lab.observer import Observer
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
+from tests.support.servers.cluster import (
+    NODES,
+    ctl,
+    nobody_notices,
+    wipe,
+)
 
 pytestmark = pytest.mark.lab
 variant = pytest.mark.rotates(2, group="variant")
-
-NODES = ["node1", "node2", "node3"]
 
 
 @pytest.fixture(scope="module")
@@ -43,37 +44,6 @@ def lab(module_servers: MakeServers, package: Path) -> Lab:
     ctl(lab, "node2", *line[0].split()[1:])
     Farm(lab).wait_serving(NODES[:2], seconds=60)
     return lab
-
-
-def ctl(lab: Lab, node: str, *words: str) -> str:
-    done = lab.server(node).run(["farmctl", *words])
-    assert done.returncode == 0, f"farmctl {' '.join(words)}: {done.stdout}{done.stderr}"
-    return done.stdout
-
-
-@contextmanager
-def nobody_notices(lab: Lab, *, but: str = "") -> Iterator[list[Tally]]:
-    """No connection is reset, no SYN answered twice, no new client refused or slow; `but`: that server's own end."""
-    found: list[Tally] = []
-    with (
-        Observer(lab.plan) as observer,
-        Connections(lab.plan, 60, ports=(PORT_BY_ADDRESS,)) as connections,
-        Newcomers(lab.plan, 0.02, PORT_BY_ADDRESS, ipv6=False) as newcomers,
-    ):
-        time.sleep(1)
-        before, began = connections.tally(), time.time_ns()
-        yield found
-        time.sleep(1)
-        tally = connections.tally().since(before)
-        found.append(tally)
-        seen, came = observer.observation(began), newcomers.since(began)
-    assert tally.lost_except(but) == 0, tally
-    assert not tally.strays, tally
-    assert seen.doubles == 0, seen
-    assert came
-    assert [one for one in came if one.fate is not Fate.ANSWERED] == []
-    # TCP asks again after a second: who waited for that was forgotten. A wait alone may be this machine's.
-    assert [one for one in came if one.resent and one.wait_ms > 900] == []
 
 
 def test_a_third_server_joins_and_no_client_notices(lab: Lab) -> None:
@@ -263,11 +233,3 @@ def test_a_cluster_that_lost_all_servers_comes_back_from_its_backup(lab: Lab) ->
         assert "is a member again" in ctl(lab, node, "restore", "/var/tmp/saved")
 
     Farm(lab).wait_serving(NODES[:2], seconds=120)
-
-
-def wipe(lab: Lab, node: str) -> None:
-    """As if the server were new."""
-    server = lab.server(node)
-    server.run(["systemctl", "stop", "farmd", "farm-engine", "farm-web", "farm-drain"])
-    server.run(["farmd", "--purge"])
-    server.run(["sh", "-c", "rm -rf /etc/farmd/* /var/lib/farmd/*"])

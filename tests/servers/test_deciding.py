@@ -7,9 +7,7 @@ The tests share one cluster, which gets one tiebreaker after the other, as a per
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
-import os
 import signal
 import subprocess
 import time
@@ -18,7 +16,6 @@ from pathlib import Path
 
 import pytest
 
-from farmd.base.files.handles import scoped
 from farmd.cli.errors import ExitCode
 from farmd.lab import netns
 from farmd.lab.farm import Farm
@@ -43,11 +40,17 @@ from tests.servers.database import (
     state,
     wait_state,
 )
+from tests.support.servers.deciding import (
+    PORT,
+    WITNESS,
+    in_order,
+    wait_said,
+    with_frozen_disk,
+)
 
 pytestmark = pytest.mark.lab
 rare_case = pytest.mark.rotates(3, group="rare_case")
 
-PORT, WITNESS = 8081, NODES[2]
 ARBITERS = {"none": "operator", "file": "file", "etcd": "etcd", "witness": "voters"}
 STORES = {"file": "file:/mnt/shared/votes", "etcd": ETCD}
 MODULE_TOML = "/etc/farmd/modules/db/module.toml"
@@ -62,7 +65,6 @@ ExecStart=mount --mkdir {device} /mnt/shared
 WantedBy=multi-user.target
 """
 
-FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 
 Harm = Callable[[Lab, str], contextlib.AbstractContextManager[None]]
 
@@ -126,14 +128,6 @@ def replicas(lab: Lab) -> list[tuple[str, str]]:
     return [(one.get("arbiter", "").partition(":")[0], one.get("generation", "")) for one in found]
 
 
-def in_order(lab: Lab) -> str:
-    """The primary, when both servers are in the farm and both replicas are in sync."""
-    Farm(lab).wait_serving(PAIR, seconds=180)
-    wanted = {"PRIM (Ready)", "SECOND (Ready)"}
-    Farm(lab).wait("it is in sync", lambda: {state(lab, node) for node in PAIR} == wanted, seconds=180)
-    return primary(lab)
-
-
 @contextlib.contextmanager
 def counting(lab: Lab, folder: Path) -> Iterator[list[Told]]:
     """One client asks at the VIP. Another one asks on each server in turn, where no cut cable hides a second writer."""
@@ -163,18 +157,6 @@ def without_cable(lab: Lab, node: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def with_frozen_disk(lab: Lab, node: str) -> Iterator[None]:
-    """Its only file system takes no changes, and reports no error."""
-    with scoped(os.open(lab.server(node).path("/srv"), os.O_RDONLY)) as fd:
-        assert os.fstat(fd).st_dev != Path("/srv").stat().st_dev
-        fcntl.ioctl(fd, FIFREEZE, 0)
-        try:
-            yield
-        finally:
-            fcntl.ioctl(fd, FITHAW, 0)
-
-
-@contextlib.contextmanager
 def configured(lab: Lab, line: str) -> Iterator[None]:
     """The module has one more line meanwhile."""
     must(lab, "node1", "sh", "-c", f"sed -i '1i {line}' {MODULE_TOML} && farmctl apply")
@@ -183,16 +165,6 @@ def configured(lab: Lab, line: str) -> Iterator[None]:
         yield
     finally:
         must(lab, "node1", "sh", "-c", f"sed -i 1d {MODULE_TOML} && farmctl apply")
-
-
-def wait_said(lab: Lab, node: str, *words: str) -> None:
-    """Until `farmctl status` there has all of them."""
-
-    def is_said() -> bool:
-        said = " ".join(lab.server(node).run(["farmctl", "status"]).stdout.split())
-        return all(one in said for one in words)
-
-    Farm(lab).wait(f"{node} says {words}", is_said, seconds=120)
 
 
 def stays_out(lab: Lab, node: str) -> None:

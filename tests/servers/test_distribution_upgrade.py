@@ -17,11 +17,12 @@ from farmd.lab.serverdisk import sources_for
 from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, form_farm, must
+from tests.support.servers.distribution_upgrade import (
+    APT,
+    SOURCES,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
-
-SOURCES = "/etc/apt/sources.list.d"
-APT = ["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qy", "--no-install-recommends", "-oDpkg::Use-Pty=0"]
 
 
 def download_debian_13(lab: Lab) -> None:

@@ -16,6 +16,9 @@ from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
+from tests.support.servers.firewall import (
+    sh,
+)
 
 pytestmark = pytest.mark.lab
 
@@ -35,12 +38,6 @@ _NOTES = """\
 mkdir -p /srv/notes
 printf '[Service]\\nWorkingDirectory=/srv/notes\\nExecStart=/usr/bin/python3 -m http.server 8090\\n' \
 >/etc/systemd/system/notes.service; sync /etc/systemd/system/notes.service; systemctl daemon-reload"""
-
-
-def sh(lab: Lab, node: str, script: str) -> str:
-    done = lab.server(node).run(["sh", "-ec", f"exec 2>&1 </dev/null; {script}"], timeout=600)
-    assert done.returncode == 0, done.stdout
-    return done.stdout
 
 
 def closed(lab: Lab, node: str) -> list[str]:

@@ -4,17 +4,19 @@ replica."""
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
 
-from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.model.nodes import Power
 from tests.servers.bytecode import install, install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PACKAGES, PAIR, must
+from tests.support.servers.guard_mount import (
+    begin_mirror,
+    wait_for,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
 
@@ -36,23 +38,6 @@ find . -printf '%p %s %T@ %C@\\n' | sort; find . -type f -exec sha256sum {} + | 
 
 def psql(lab: Lab, node: str, text: str) -> str:
     return must(lab, node, "runuser", "-u", "postgres", "--", "psql", "-Atc", text)
-
-
-def wait_for(lab: Lab, node: str, *command: str) -> None:
-    Farm(lab).wait(f"{command} succeeds on {node}", lambda: lab.server(node).run(command).returncode == 0, seconds=120)
-
-
-def begin_mirror(lab: Lab, directory: str) -> None:
-    """Create and start the mirror `db` on both servers. Node 1 is primary afterwards, and node 2 is in sync."""
-    create = f"farmctl mirror create db --directory {directory} --no-tls".split()
-    first, second = "10.77.0.11:7800", "10.77.0.12:7800"
-    found = re.search(r"--id \w+", must(lab, "node1", *create, "--node", "1", "--listen", first, "--peer", second))
-    assert found is not None
-    must(lab, "node2", *create, "--node", "2", "--listen", second, "--peer", first, *found[0].split())
-    for node in PAIR:
-        must(lab, node, "farmctl", "mirror", "start", "db")
-    must(lab, "node1", "farmctl", "mirror", "promote", "db", "--accept", "first")
-    wait_for(lab, "node1", "farmctl", "mirror", "status", "--check")
 
 
 def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: MakeServers, package: Path) -> None:

@@ -14,7 +14,7 @@ from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter, asking
 from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, must
-from tests.servers.test_two_mirrors import wait_in_sync
+from tests.support.servers.two_mirrors import wait_in_sync
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
 

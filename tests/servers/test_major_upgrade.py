@@ -21,7 +21,7 @@ from tests.servers.counting import asking
 from tests.servers.database import NODES, PAIR, add_module, committing_clients, must, sql
 from tests.servers.documents import recipe
 from tests.servers.redis_and_nfs import ASK_REDIS, on_each, open_redis
-from tests.servers.test_distribution_upgrade import APT, SOURCES
+from tests.support.servers.distribution_upgrade import APT, SOURCES
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
 

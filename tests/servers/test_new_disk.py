@@ -12,7 +12,7 @@ from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must
-from tests.servers.test_guard_mount import begin_mirror, wait_for
+from tests.support.servers.guard_mount import begin_mirror, wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
 

@@ -15,7 +15,7 @@ from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from farmd.model.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
-from tests.servers.test_cluster import ctl, wipe
+from tests.support.servers.cluster import ctl, wipe
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
 

@@ -13,7 +13,7 @@ from tests.servers.applications import NODES, sh, wait_serving
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import wait_state
-from tests.servers.test_cluster import ctl
+from tests.support.servers.cluster import ctl
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
 

@@ -19,9 +19,9 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import Host
 from tests.lab.builds import ROOT, upgrade
 from tests.lab.conftest import MakeFarm, module_farm  # noqa: F401 - a fixture
-from tests.lab.test_delivery import change_in_order, counted
-from tests.lab.test_faults import NODES
 from tests.released import recordings
+from tests.support.lab.delivery import change_in_order, counted
+from tests.support.lab.faults import NODES
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 

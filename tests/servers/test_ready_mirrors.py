@@ -4,9 +4,7 @@
 from __future__ import annotations
 
 import json
-import shlex
 import socket
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -22,19 +20,22 @@ from tests.servers.counting import Told, asking, go_on
 from tests.servers.database import NODES, PAIR, add_module, form_farm, lose_power, must, other
 from tests.servers.documents import recipe
 from tests.servers.harms import HARMS, MOVES, Victims
+from tests.support.servers.ready_mirrors import (
+    ASKS,
+    FIREBIRD,
+    GUEST_PORT,
+    LINES,
+    PACKAGES,
+    PAGE_PORT,
+    STORE_PORT,
+    asks_for_a_black_out,
+    boot_sector,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
 
-PACKAGES = (
-    *("mariadb-server", "samba", "firebird3.0-server", "firebird3.0-utils"),
-    *("qemu-system-x86", "podman", "podman-compose", "runc", "busybox-static"),
-    # For packages of SafeKit's users, so that one disk is built for both.
-    *("apache2", "postgresql", "libvirt-daemon-system", "libvirt-clients", "iptables"),
-)
 SHARE = "[share]\npath = /srv/share\nguest ok = yes\nread only = no\nforce user = root\n"
 SHARE += "[flushed]\ncopy = share\nsync always = yes\n"
-FIREBIRD = "localhost:/var/lib/firebird/3.0/data/d.fdb"
-GUEST_PORT, PAGE_PORT, STORE_PORT = 8081, 8082, 8080
 GUEST = "-accel tcg -m 16 -nic none -drive file=disk,format=raw,cache=writethrough\n"
 GUEST += f"-serial tcp::{GUEST_PORT},server=on,wait=off\n"
 # crun wants more than a lab's server may, and its control groups have no limits for processes.
@@ -43,24 +44,6 @@ COUNTING = "trap exit TERM; read found old < /data/n; n=$found; "
 COUNTING += "while :; do n=$((n+1)); echo $n $found > /data/m; sync /data/m; mv /data/m /data/n; sleep .1; done"
 MARIADB = "CREATE DATABASE d; CREATE TABLE d.t (n INT PRIMARY KEY); INSERT INTO d.t VALUES (0);"
 MARIADB += "CREATE USER lab IDENTIFIED BY 'lab'; GRANT ALL ON d.* TO lab"
-INSERT = "INSERT INTO t SELECT MAX(n)+1 FROM t; SELECT MAX(n), MAX(n)-1 FROM t"
-SMB = f"smbclient -s /dev/null -U% //{VIP}/share -c"
-# Each file has the next number as its name, and the numbers from there on as its lines.
-LINES = 2000
-PUT = f"""names=$({SMB} ls) && found=$(grep -oP '^  n-\\K[0-9]+' <<< "$names" | sort -n | tail -n 1) && """
-PUT += f'n=$((found+1)) && seq $n $((n+{LINES - 1})) | {SMB} "put - n-$n" >&2 && echo $n $found'
-COUNT = "SET HEADING OFF; INSERT INTO t SELECT MAX(n)+1 FROM t; COMMIT; SELECT MAX(n), MAX(n)-1 FROM t;"
-# A machine's serial port has one client at a time, and farmd wants to look, too.
-HEAR = 'read -r; for line in {1..9}; do read -r line && echo "$line"; done'
-READ = '{ read -r n found && [ "$found" ] && echo $n $found $n; }'
-ASKS = {
-    "mariadb": f"mariadb --no-defaults -h {VIP} -u lab -plab -Ne '{INSERT}' d",
-    "samba": f"{{ {PUT}; }}",
-    "firebird": f"isql-fb -q -bail -user lab -password lab '{FIREBIRD.replace('localhost', str(VIP))}' <<< '{COUNT}'",
-    "vm": f"{{ {HEAR}; }} < /dev/tcp/{VIP}/{GUEST_PORT}",
-    "counter": f"curl -sf http://{VIP}:{PAGE_PORT}/n | {READ}",
-    "store": f"curl -sf http://{VIP}:{STORE_PORT}/n | {READ}",
-}
 UNITS = {
     "mariadb": "mariadb",
     "samba": "smbd",
@@ -135,14 +118,6 @@ def compose_file() -> str:
     return text
 
 
-def boot_sector(folder: Path) -> bytes:
-    """The disk of a virtual machine that counts."""
-    source, made, disk = Path(__file__).with_name("guest.S"), folder / "guest.o", folder / "guest"
-    subprocess.run(["as", "--32", "-o", made, source], check=True)
-    subprocess.run(["ld", "-m", "elf_i386", "-Ttext", "0x7c00", "--oformat", "binary", "-o", disk, made], check=True)
-    return disk.read_bytes().ljust(1 << 20, b"\0")
-
-
 @pytest.mark.parametrize("harm", HARMS)
 @pytest.mark.rotates(1)
 def test_all_of_them_go_on_and_lose_nothing(lab: Lab, tmp_path: Path, harm: str) -> None:
@@ -209,14 +184,6 @@ def test_a_purged_farmd_leaves_the_files_of_its_mirrors(lab: Lab) -> None:
     must(lab, "node2", "apt-get", "-qy", "purge", "farmd")
     assert must(lab, "node2", "find", "/var/lib/mysql", "-name", "t.ibd") == "/var/lib/mysql/d/t.ibd\n"
     assert lab.server("node2").run(["test", "-e", "/var/lib/farmd"]).returncode == 1
-
-
-def asks_for_a_black_out() -> dict[str, str]:
-    """When both servers lose their power, only what was flushed is promised, and neither knows whom to wake."""
-    asks = ASKS | {"samba": ASKS["samba"].replace("/share", "/flushed")}
-    for name in ("counter", "store"):  # A rename is on the disk when the next number is.
-        asks[name] = asks[name].replace("echo $n", "echo $((n-1))")
-    return {name: f"timeout 30 bash -c {shlex.quote(ask)}" for name, ask in asks.items()}
 
 
 def firebird(lab: Lab, node: str, text: str) -> str:

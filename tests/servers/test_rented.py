@@ -17,7 +17,7 @@ from farmd.lab.plan import VIP, VIP6, Routing
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
 from tests.servers.database import wait_state
-from tests.servers.test_firewall import sh
+from tests.support.servers.firewall import sh
 
 pytestmark = pytest.mark.lab
 network = pytest.mark.rotates(1, group="network")

@@ -14,7 +14,7 @@ from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter
 from tests.servers.database import PAIR, form_farm, get_power, lose_power, must, wait_state
-from tests.servers.test_deciding import PORT, in_order, wait_said, with_frozen_disk
+from tests.support.servers.deciding import PORT, in_order, wait_said, with_frozen_disk
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]
 

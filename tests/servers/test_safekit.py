@@ -23,8 +23,8 @@ from tests.servers import database
 from tests.servers.applications import APACHE, listening, sh, signal_server, wait_serving
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, form_farm, get_power, lose_power, wait_listed
-from tests.servers.test_cluster import ctl
-from tests.servers.test_ready_mirrors import GUEST_PORT, PACKAGES, boot_sector
+from tests.support.servers.cluster import ctl
+from tests.support.servers.ready_mirrors import GUEST_PORT, PACKAGES, boot_sector
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
 

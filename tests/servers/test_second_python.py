@@ -16,7 +16,7 @@ from farmd.lab.lab import Lab
 from farmd.model.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, form, must
-from tests.servers.test_guard_mount import begin_mirror
+from tests.support.servers.guard_mount import begin_mirror
 
 pytestmark = pytest.mark.lab
 

@@ -17,7 +17,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
 from tests.servers.bytecode import install
 from tests.servers.conftest import MakeServers
-from tests.servers.test_cluster import NODES, ctl
+from tests.support.servers.cluster import NODES, ctl
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
 

@@ -15,6 +15,9 @@ from farmd.lab.plan import VIP
 from tests.servers.conftest import MakeServers
 from tests.servers.counting import add_counter, ask_counter, asking
 from tests.servers.database import ETCD, PAIR, etcd_runs, form_farm, get_power, lose_power, must, wait_listed
+from tests.support.servers.two_mirrors import (
+    wait_in_sync,
+)
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="changes", by="file")]
 
@@ -46,14 +49,6 @@ def crossed(lab: Lab) -> Lab:
         wait_listed(lab, node, name, "PRIM  ")
         wait_in_sync(lab, name)
     return lab
-
-
-def wait_in_sync(lab: Lab, name: str) -> None:
-    def is_so() -> bool:
-        modules = [lab.api(node).module(name).data for node in PAIR]
-        return {module["state"] for module in modules if module["readiness"] == "Ready"} == {"PRIM", "SECOND"}
-
-    Farm(lab).wait(f"{name} is in sync", is_so, seconds=120)
 
 
 def has_both(lab: Lab, node: str) -> bool:

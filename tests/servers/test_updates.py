@@ -19,7 +19,7 @@ from tests.servers.counting import asking
 from tests.servers.database import PAIR, add_module, committing_clients, must, other, wait_state
 from tests.servers.documents import recipe
 from tests.servers.redis_and_nfs import ASK_REDIS, REDIS, on_each, open_redis, servers_with
-from tests.servers.test_distribution_upgrade import APT
+from tests.support.servers.distribution_upgrade import APT
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="applications", by="file")]
 

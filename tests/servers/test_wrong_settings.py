@@ -10,7 +10,7 @@ import pytest
 from farmd.lab.lab import Lab
 from tests.servers.conftest import MakeServers
 from tests.servers.database import LISTEN, PACKAGES, add_module, form_farm, must, other, primary, wait_listed
-from tests.servers.test_deciding import wait_said
+from tests.support.servers.deciding import wait_said
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="postgresql", by="file")]
 

@@ -8,8 +8,8 @@ import pytest
 from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from tests.sim.calm import formed, status, told, wait
-from tests.sim.test_votes import BOTH_WAYS, N0, N1, pair
 from tests.sim.world import MS, SECOND, Farm, Violation, World
+from tests.support.sim.votes import BOTH_WAYS, N0, N1, pair
 
 
 def pause(world: World, name: NodeId, for_ns: int, *, is_noticed: bool = True) -> None:

@@ -13,8 +13,8 @@ from farmd.config.farm.values import TIMINGS
 from farmd.model.nodes import NodeId
 from tests.sim.batches import batches
 from tests.sim.calm import formed, status, wait
-from tests.sim.test_reform import Watch
 from tests.sim.world import MS, SECOND, Farm, World
+from tests.support.sim.reform import Watch
 
 NODES = [NodeId(number) for number in range(3)]
 

@@ -11,32 +11,19 @@ import pytest
 
 from farmd.cluster.protocol.tiebreaker import GrantVote, Tiebreaker, VoteCommand, VoteRecord
 from farmd.cluster.protocol.values.requests import Leave, SetWeight
-from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.nodes import NodeId
 from farmd.model.view import ConfigId
 from tests.sim.calm import give_up_the_others, status, wait
 from tests.sim.host import Service
-from tests.sim.votes import VotingWorld
 from tests.sim.world import MS, SECOND, Farm, Violation
-
-N0, N1 = NodeId(0), NodeId(1)
-BOTH_WAYS = {(N0, N1), (N1, N0)}
-
-
-class Pair(VotingWorld):
-    """Two nodes that know of the tiebreaker."""
-
-    def settings(self, name: NodeId) -> Settings:
-        return replace(super().settings(name), tiebreaker=len(self.file.nodes) == 2)
-
-
-def pair(seed: int = 1, kind: type[Pair] = Pair) -> Pair:
-    world = kind(seed, Farm(2))
-    world.boot_all()
-    world.run(3 * SECOND)
-    assert world.whole()
-    return world
+from tests.support.sim.votes import (
+    BOTH_WAYS,
+    N0,
+    N1,
+    Pair,
+    pair,
+)
 
 
 def test_the_survivor_serves_everything_and_stays_exclusive() -> None:

@@ -411,6 +411,17 @@ def test_every_error_above_the_catalogue_comes_from_it() -> None:
     assert bare == []
 
 
+def test_no_file_imports_from_a_test_file() -> None:
+    """Shared helpers live in `tests/support/`, or in a module beside their tests whose name is not `test_*`."""
+    wrong = []
+    for path, text in _texts().items():
+        for statement in re.findall(r"(?m)^ *(?:from|import) (?:tests\b|\.)[^(#\n]*(?:\([^)]*\))?", text):
+            if path.suffix == ".py" and re.search(r"\btest_", statement):
+                wrong.append(f"{_shown(path)}: {statement}")
+
+    assert wrong == []
+
+
 def test_every_source_file_names_its_licence_first() -> None:
     wrong = []
     for path in FILES:

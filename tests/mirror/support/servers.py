@@ -20,8 +20,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from tests.mirror.support.databases import as_postgres, postgres_programs
 from tests.mirror.support.volatile import SICK
-from tests.mirror.test_databases import as_postgres, postgres_programs
 from tests.promises import never
 
 _DEADLINE_S = 120.0

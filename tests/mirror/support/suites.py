@@ -10,7 +10,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.mirror.test_databases import as_postgres, postgres_programs
+from tests.mirror.support.databases import as_postgres, postgres_programs
 
 _DOWNLOADS = Path(__file__).parents[3] / ".build/suites"
 _DOWNLOAD = r"""

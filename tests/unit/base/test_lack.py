@@ -24,7 +24,7 @@ from farmd.host.vips import changes
 from farmd.model.interfaces import InterfaceFacts
 from farmd.modules import memory
 from tests.raising import raises_kind
-from tests.unit.host.test_watch import descriptors
+from tests.support.host.watch import descriptors
 
 LACK = OSError(errno.ENOMEM, "Cannot allocate memory")
 

@@ -36,6 +36,11 @@ from farmd.joining.certificates import make_authority, make_server
 from farmd.model.resources import ResourceState
 from farmd.model.rules import at_port
 from tests.sim.arrows import differences, gone
+from tests.support.checks.checks import (
+    look,
+    said,
+    served,
+)
 from tests.unit import farms, waiting
 from tests.unit.hurried_loop import in_hurried_loop, turn_with_the_loop
 
@@ -43,35 +48,6 @@ pytestmark = pytest.mark.root
 
 # Shorter than the 60 s between polls, so that only a check that reacts at once is in time.
 until = functools.partial(waiting.until, within_s=10)
-
-
-async def look(kind: CheckKind, target: str, around: CheckContext | None = None, **settings: Any) -> str:
-    """What one look says; its failure begins with "failed: "."""
-    return await said(build(ModuleCheck(kind, "x", target, **settings), around or CheckContext()))
-
-
-async def said(check: ModuleProbe) -> str:
-    try:
-        async with asyncio.timeout(5):
-            return await check.poll()
-    except CheckFailed as error:
-        return f"failed: {error}"
-
-
-@contextlib.asynccontextmanager
-async def served(answer: bytes, tls: ssl.SSLContext | None = None, *, greets: bool = False) -> AsyncIterator[int]:
-    """The port of a server that sends `answer` to whoever asks, or to whoever comes (`greets`)."""
-
-    async def reply(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError):
-            if not greets:
-                await reader.read(1000)
-            writer.write(answer)
-            await writer.drain()
-        writer.close()
-
-    async with await asyncio.start_server(reply, "127.0.0.1", 0, ssl=tls) as server:
-        yield server.sockets[0].getsockname()[1]
 
 
 async def test_tcp() -> None:

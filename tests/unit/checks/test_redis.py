@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from farmd.config.module.values import CheckKind
-from tests.unit.checks.test_checks import look, served
+from tests.support.checks.checks import look, served
 
 
 @pytest.mark.parametrize(

@@ -25,13 +25,15 @@ from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
 from farmd.findings.catalogue.modules import PEER_STOPPED
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY
 from tests.raising import raises_kind
+from tests.support.cli.elsewhere import (
+    NOW,
+    PRIM,
+    SECOND,
+    SESSION,
+)
 from tests.unit import fake_farmd, farms
 from tests.unit.findings.worded import module_problems
 
-SESSION, NOW = Session(Path()), "2026-08-01T12:00:05.000Z"
-PRIM: dict[str, Any] = {"name": "db", "mode": "mirror", "state": "PRIM", "readiness": "Ready", "serving": True}
-PRIM |= {"since": "2026-08-01T12:00:00.000Z", "wanted": True, "trouble": "", "waits_for": "", "checks": []}
-SECOND = PRIM | {"state": "SECOND", "serving": False}
 STOPPED = SECOND | {"state": "STOP", "readiness": "NotReady", "wanted": False}
 
 

@@ -18,7 +18,7 @@ from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
 from farmd.model.callers import AccessRole, Caller
 from farmd.operations import change
 from farmd.revisions.files import StoredFile
-from tests.unit.daemon.changes.test_coordinator import Cluster, api_of
+from tests.support.daemon.coordinator import Cluster, api_of
 
 SITE, UPLOADS, CERTBOT = "/var/www", "/srv/uploads", "/etc/letsencrypt"
 

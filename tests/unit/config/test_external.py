@@ -25,9 +25,9 @@ from farmd.filter import lone_fence
 from farmd.model.nodes import NodeId
 from farmd.model.question import Question
 from farmd.model.rules import Rule
+from tests.support.config.farm_file_problems import GOOD, problems
 from tests.unit import farms
 from tests.unit.alone import write_farm
-from tests.unit.config.test_farm_file_problems import GOOD, problems
 from tests.unit.farms import parse
 
 EXTERNAL = GOOD.replace('name = "web"\n', 'name = "web"\ndelivery = "external"\n', 1)

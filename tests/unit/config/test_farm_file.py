@@ -15,75 +15,11 @@ from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Profile
 from farmd.model.nodes import Role
 from farmd.model.rules import Affinity, Group, Protocol, Rule, RuleBook
-
-SMALL = """
-[farm]
-name = "web"
-[[member]]
-name = "node1"
-number = 0
-addresses = ["10.77.0.11"]
-"""
-
-FULL = """
-[farm]
-name = "web"
-key_file = "keys/farm.key"
-profile = "exclusive"
-timing = "fast"
-delivery = "flood"
-virtual_mac = "02-FA-00-00-00-09"
-gateway = "10.77.0.254"
-port = 4900
-voters = ["node2", "node1", "third"]
-drop_without_rule = false
-drain_deadline_s = 90
-[node]
-name = "node2"
-interfaces = ["eth0", "eth1.5"]
-attach_mode = "native"
-api_socket = "api.sock"
-engine_socket = "/run/e.sock"
-pin_dir = "/sys/fs/bpf/here"
-state_dir = "state"
-[[member]]
-name = "third"
-number = 9
-addresses = ["10.77.0.13", "fd78::13"]
-role = "witness"
-[[member]]
-name = "node2"
-number = 5
-addresses = ["10.77.0.12", "fd78::12"]
-weight = 0
-[[member]]
-name = "node1"
-number = 2
-addresses = ["10.77.0.11", "fd78::11"]
-weight = 255
-[[vip]]
-address = "10.77.0.100"
-[[vip]]
-address = "fd77::100"
-[[group]]
-name = "heavy"
-weights = { node2 = 50 }
-[[group]]
-name = "default"
-weights = { node1 = 7 }
-[[rule]]
-name = "web"
-vip = "10.77.0.100"
-protocol = "tcp"
-port = 80
-[[rule]]
-name = "dns"
-vip = "fd77:0::100"
-protocol = "udp"
-port = 53
-affinity = "client-ip-port"
-group = "heavy"
-"""
+from tests.support.config.farm_file import (
+    FULL,
+    SMALL,
+    members,
+)
 
 
 def parse(text: str, path: str = "/etc/farmd/farm.toml", host: str = "node1") -> FarmConfig:
@@ -220,19 +156,6 @@ def test_delivery_multicast_has_a_group_address_and_directed_none_of_its_own() -
     several = parse(SMALL.replace("[farm]", '[farm]\ndelivery = "multicast"'))
     assert (several.delivery, several.virtual_mac[0]) == (Delivery.MULTICAST, 3)
     assert parse(SMALL.replace("[farm]", '[farm]\ndelivery = "directed"')).delivery is Delivery.DIRECTED
-
-
-def members(nodes: int, witnesses: int = 0) -> str:
-    tables = ""
-    for number in range(nodes + witnesses):
-        role = "witness" if number >= nodes else "node"
-        tables += f"""[[member]]
-name = "node{number + 1}"
-number = {number}
-role = "{role}"
-addresses = ["10.77.0.{number + 1}"]
-"""
-    return '[farm]\nname = "web"\n' + tables
 
 
 def test_all_vote_up_to_seven() -> None:

@@ -14,43 +14,11 @@ from farmd.base.errors import ConfigError, Problem
 from farmd.config import excerpt
 from farmd.config.farm import reader
 from farmd.config.farm.schema import FarmFile, known_keys
-from tests.unit.config.test_farm_file import FULL, SMALL, members
-
-GOOD = """\
-[farm]
-name = "web"
-[node]
-[[member]]
-name = "node1"
-number = 0
-addresses = ["10.77.0.11"]
-[[member]]
-name = "node2"
-number = 1
-addresses = ["10.77.0.12"]
-[[vip]]
-address = "10.77.0.100"
-[[group]]
-name = "heavy"
-weights = { node1 = 50 }
-[[rule]]
-name = "web"
-vip = "10.77.0.100"
-protocol = "tcp"
-port = 80
-[[rule]]
-name = "dns"
-vip = "10.77.0.100"
-protocol = "udp"
-port = 53
-"""
-
-
-def problems(text: str, host: str = "node1") -> list[str]:
-    """The problems of `text`, without the file's name."""
-    with pytest.raises(ConfigError) as caught:
-        reader.parse(text, Path("farm.toml"), host_name=host)
-    return [str(problem).removeprefix("farm.toml:") for problem in caught.value.problems]
+from tests.support.config.farm_file import FULL, SMALL, members
+from tests.support.config.farm_file_problems import (
+    GOOD,
+    problems,
+)
 
 
 def test_the_file_that_the_cases_change_is_good() -> None:

@@ -18,19 +18,11 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, Modu
 from farmd.findings.catalogue.files import RULE_WITHOUT_CHECK, UNIT_OF_OTHER_MODULE
 from farmd.findings.catalogue.revisions import CHANGE_OVERTAKEN
 from tests.raising import raises_kind
-
-WEB = """
-services = ["nginx"]
-
-[[vip]]
-address = "192.0.2.100"
-
-[[rule]]
-port = 443
-
-[[check]]
-http = "https://192.0.2.100/health"
-"""
+from tests.support.config.module_file import (
+    FARM,
+    WEB,
+    source,
+)
 
 
 def read(text: str) -> ModuleConfig:
@@ -123,33 +115,11 @@ def test_no_places(text: str) -> None:
         host_port(text)
 
 
-FARM = """
-[farm]
-name = "f"
-[[member]]
-name = "node1"
-number = 0
-addresses = ["192.0.2.11"]
-[[member]]
-name = "node2"
-number = 1
-addresses = ["192.0.2.12"]
-weight = 50
-"""
-
-
 @pytest.fixture
 def farm_toml(tmp_path: Path) -> Path:
     path = tmp_path / "farm.toml"
     path.write_text(FARM + '[node]\nname = "node1"\n')
     return path
-
-
-def source(tmp_path: Path, name: str, text: str) -> Path:
-    folder = tmp_path / "sources" / name
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / "module.toml").write_text(text)
-    return folder
 
 
 def test_a_module_brings_its_vip_its_rules_and_a_group_of_its_own(farm_toml: Path, tmp_path: Path) -> None:

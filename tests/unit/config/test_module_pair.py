@@ -14,7 +14,6 @@ from farmd.base.errors import ConfigError, Refused
 from farmd.base.phrases import in_bytes
 from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
-from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror import reader as mirror_reader
 from farmd.config.mirror.reader import check
 from farmd.config.module import store as modulestore
@@ -42,19 +41,14 @@ from farmd.model.generation import Generation
 from farmd.modules import memory
 from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind
-
-FARM = '[farm]\nname = "web"\n' + "".join(
-    f'[[member]]\nname = "node{n}"\nnumber = {n}\naddresses = ["192.0.2.{n}"]\n' for n in (1, 2, 3)
+from tests.support.config.module_pair import (
+    FARM,
+    PAIR,
+    farm,
 )
-PAIR = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\n'
+
 CLIENTS = '[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
 KEYS = Path("/keys")
-
-
-def farm(*modules: str, me: str = "node1") -> FarmConfig:
-    """A farm of three nodes with these modules, which are called db1, db2, ..."""
-    found = [parse_module(text, Path(f"/m/db{n}/module.toml")) for n, text in enumerate(modules, start=1)]
-    return reader.parse(FARM, Path("/etc/farmd/farm.toml"), host_name=me, modules=found)
 
 
 def problems(*modules: str) -> str:

@@ -16,8 +16,8 @@ from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import FIRST, as_plain, lost_in_toml, render_module
-from tests.unit.config.test_module_file import FARM, WEB, source
-from tests.unit.config.test_safekit import SHOP, read
+from tests.support.config.module_file import FARM, WEB, source
+from tests.support.config.safekit import SHOP, read
 
 PLACE = Path("/etc/farmd/modules/web/module.toml")
 FULL = """

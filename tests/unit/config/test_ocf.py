@@ -16,8 +16,9 @@ from farmd.config.module.reader import parse_module
 from farmd.config.module.review import review
 from farmd.config.module.values import CheckPhase, OcfAgent
 from farmd.config.module.writer import render_module
-from farmd.model.module_options import ReadyOptions
-from farmd.modules import catalogue
+from tests.support.config.ocf import (
+    hetzner_template,
+)
 
 FULL = """\
 mode = "light"
@@ -132,12 +133,6 @@ def test_a_vip_that_an_agent_routes_is_on_the_host(tmp_path: Path) -> None:
     text = FULL.replace("floating = true", "") + "[[rule]]\nport = 80"
     farm = FarmFile.model_construct(farm=FarmTable(name="any", delivery="external"), member=[])
     assert [vip.on_host for vip in Merge(farm, [parse_module(text, tmp_path / "module.toml")]).file.vip] == [True]
-
-
-def hetzner_template(vip: str, port: int, endpoint: str) -> str:
-    """What `module add hetzner` writes, for a stand-in."""
-    entry = next(entry for entry in catalogue.entries() if entry.name == "hetzner")
-    return catalogue._floating(entry, ReadyOptions(vip, ports=(f"{port}/tcp",))).text + f'endpoint = "{endpoint}"\n'
 
 
 def test_the_template_for_hetzner_passes_the_review(tmp_path: Path) -> None:

@@ -18,50 +18,18 @@ from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.source import is_source, stage
-from farmd.config.module.values import BootPolicy, CheckPhase, ModuleAction, ModuleConfig
+from farmd.config.module.values import BootPolicy, CheckPhase, ModuleAction
 from farmd.config.safekit.document import SafeElement, parse_xml, render_xml
 from farmd.config.safekit.explain import explain_tree
 from farmd.config.safekit.reader import parse_userconfig
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
 from farmd.findings.catalogue.files import NO_MACROS
 from tests.raising import raises_kind
-
-SHOP = """<!DOCTYPE safe>
-<safe>
-  <macro name="VIP" value=""/>
-  <macro name="PORT" value="80"/>
-  <macro name="SERVICES" value="nginx"/>
-  <service mode="farm" boot="on" maxloop="5" loop_interval="12">
-    <farm><lan name="default"/></farm>
-    <vip>
-      <interface_list><interface check="on" arpreroute="on">
-        <virtual_interface type="vmac_directed"><virtual_addr addr="%VIP%" where="alias"/></virtual_interface>
-      </interface></interface_list>
-      <loadbalancing_list><group name="SHOP">
-        <cluster><host name="node1" power="3"/><host name="node2" power="1"/></cluster>
-        <rule port="%PORT%" proto="tcp" filter="on_addr"/>
-        <rule port="53" proto="udp" filter="on_ipid"/>
-        <rule proto="arp" filter="on_addr"/>
-      </group></loadbalancing_list>
-    </vip>
-    <user nicestoptimeout="60"><var name="SERVICES" value="%SERVICES%"/></user>
-    <errd polltimer="10"><proc name="nginx" service="yes" atleast="1" action="restart" class="both"/>
-      <proc name="master" class="prim"/></errd>
-    <check>
-      <tcp ident="web" when="both"><to addr="%VIP%" port="%PORT%" interval="10" timeout="5"/></tcp>
-      <ping ident="gw"><to addr="192.0.2.254"/></ping>
-      <custom ident="queue" when="both" exec="watch_queue" arg="100" action="stopstart"/>
-    </check>
-    <failover><![CDATA[
-      both_gone: if (tcp.web == down && ping.gw == down) then stop();
-    ]]></failover>
-  </service>
-</safe>
-"""
-
-
-def read(text: str, **macros: str) -> ModuleConfig:
-    return parse_userconfig(text, Path("userconfig.xml"), Path("/modules/shop"), macros).config
+from tests.support.config.safekit import (
+    SHOP,
+    package,
+    read,
+)
 
 
 def test_a_farm_module_means_the_same_here() -> None:
@@ -265,13 +233,6 @@ def test_what_scripts_find_is_the_same_configuration() -> None:
 
 
 # -- files from who knows where -----------------------------------------------------------------------------------
-
-
-def package(path: Path, files: dict[str, str], **extra: zipfile.ZipInfo) -> Path:
-    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
-        for name, text in files.items():
-            archive.writestr(extra.get(name, name), text)
-    return path
 
 
 def test_a_package_is_unpacked_as_it_is(tmp_path: Path) -> None:

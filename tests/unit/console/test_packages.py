@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from farmd.daemon.changes.routes import ConfigurationRoutes
-from tests.unit.config.test_safekit import SHOP, package
+from tests.support.config.safekit import SHOP, package
+from tests.support.daemon.coordinator import Cluster
 from tests.unit.console.browsing import OURS, Site, send, words
-from tests.unit.daemon.changes.test_coordinator import Cluster
 
 
 @pytest.fixture

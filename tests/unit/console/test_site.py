@@ -36,10 +36,10 @@ from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
 from farmd.model.rules import Address
 from tests.raising import raises_kind
+from tests.support.daemon.coordinator import Cluster
 from tests.unit import farms
 from tests.unit.console import stage
 from tests.unit.console.browsing import OURS, PASSWORD, Site, send, words
-from tests.unit.daemon.changes.test_coordinator import Cluster
 from tests.unit.fake_farmd import member
 
 CONSOLE = Path(__file__).parents[3] / "farmd" / "console"

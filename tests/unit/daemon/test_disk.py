@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.daemon.farm_backend import disk_findings
+from tests.support.daemon.commands import backend_of
 from tests.unit import farms
-from tests.unit.daemon.membership.test_commands import backend_of
 
 
 @pytest.mark.parametrize(

@@ -45,6 +45,12 @@ from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.lifetime import (
+    MIRRORED,
+    PEERS,
+    UNMIRRORED,
+    with_mirror,
+)
 from tests.unit import farms
 from tests.unit.alone import write_farm
 
@@ -74,9 +80,6 @@ def test_a_file_that_was_cut_off_takes_no_server_out_of_its_farm(tmp_path: Path)
     (tmp_path / "farm.toml").write_text('[node]\nname = "node1"\n')
     with pytest.raises(Refused, check=FARM_REMOVED_FROM_FILE.matches):
         daemon.reload()
-
-
-PEERS = ("10.77.0.12", "10.77.0.13")
 
 
 @pytest.fixture
@@ -122,19 +125,6 @@ def test_a_reload_throws_out_nobody_who_is_there(path: Path) -> None:
 
 def reloader_of(known: KeyedConfig) -> Any:
     return Reloader(SimpleNamespace(newest=known), known.config, None, None)
-
-
-UNMIRRORED = 'services = ["db"]\n[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n'
-MIRRORED = f'mode = "mirror"\nnodes = ["node2", "node3"]\ndirectories = ["/srv/db"]\n{UNMIRRORED}'
-
-
-def with_mirror(home: Path) -> tuple[Path, Path]:
-    """farm.toml and the folder of a mirror module. farmd has come up with them."""
-    path, module = write_farm(home, peers=PEERS), home / "modules/db"
-    module.mkdir(parents=True)
-    (module / "module.toml").write_text(MIRRORED)
-    folder.note_used(KeyedConfig.load(path).config)
-    return path, module
 
 
 def test_a_mirror_ends_only_when_a_revision_has_removed_its_module(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from farmd.host.firewall import needs
 from farmd.host.net import interfaces
 from farmd.host.vips import local_routes, setup
 from farmd.host.vips.answering import AnswerWatch
-from tests.unit.config.test_farm_file_problems import GOOD
+from tests.support.config.farm_file_problems import GOOD
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

@@ -39,9 +39,9 @@ from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId
 from tests.native.buckets import bucket_of
 from tests.raising import raises_variant
+from tests.support.metrics.families import module
 from tests.unit import farms
 from tests.unit.findings.worded import module_problems
-from tests.unit.metrics.test_families import module
 
 NOW_NS = 10**12 - 4 * 10**8
 CLIENT = ip_address("203.0.113.7")

@@ -22,9 +22,9 @@ from farmd.host.net import interfaces
 from farmd.host.vips import setup
 from farmd.model.nodes import MemberState
 from farmd.model.view import weights_table
+from tests.support.host.setup import FARM
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
-from tests.unit.host.test_setup import FARM
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

@@ -26,25 +26,12 @@ from farmd.host.net import interfaces
 from farmd.host.vips import setup
 from farmd.model.interfaces import InterfaceFacts
 from tests.raising import raises_kind
+from tests.support.host.setup import (
+    FARM,
+)
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root
-
-FARM = """
-[farm]
-name = "web"
-[node]
-interfaces = ["eth0"]
-engine_socket = "run/engine.sock"
-[[member]]
-name = "node1"
-number = 0
-addresses = ["10.1.0.1"]
-[[vip]]
-address = "10.1.0.100"
-[[vip]]
-address = "fd01::100"
-"""
 
 
 @dataclass(frozen=True)

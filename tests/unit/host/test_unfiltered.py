@@ -22,7 +22,7 @@ from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.unfiltered import unfiltered
 from farmd.revisions import folder
 from tests.raising import raises_kind
-from tests.unit.joining.test_frames import TEXT
+from tests.support.joining.frames import TEXT
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

@@ -5,11 +5,10 @@ from __future__ import annotations
 
 import json
 import os
-import resource
 import select
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from ipaddress import ip_address
 
 import pytest
@@ -18,6 +17,9 @@ from farmd.base.errors import KernelError
 from farmd.host import processes
 from farmd.host.net import routes
 from farmd.host.vips import watch
+from tests.support.host.watch import (
+    descriptors,
+)
 
 
 def test_the_picture_is_that_of_ip() -> None:
@@ -51,24 +53,6 @@ def test_a_change_is_told_at_once() -> None:
             assert select.select([news], [], [], 5)[0] == [news]
     finally:
         news.close()
-
-
-@contextmanager
-def descriptors(free: int) -> Iterator[None]:
-    """Only so many more files can be opened."""
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with ExitStack() as undo:
-        undo.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(map(int, os.listdir("/proc/self/fd"))) + 16, limits[1]))
-        taken = []
-        with suppress(OSError):
-            while True:
-                taken.append(os.open(os.devnull, os.O_RDONLY))
-        for one in taken[:free]:
-            os.close(one)
-        for one in taken[free:]:
-            undo.callback(os.close, one)
-        yield
 
 
 @pytest.mark.parametrize("free", range(3))

@@ -17,7 +17,7 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
-from tests.unit.modules.test_supervisor import Units, end, rest
+from tests.support.modules.supervisor import Units, end, rest
 from tests.unit.waiting import until
 
 BROKEN = 'services = ["web"]\n[[check]]\nscript = "ask"\narguments = "d\'Arc"\naction = "{}"\n'

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -26,45 +25,17 @@ from farmd.modules.machine import (
     ModuleMachine,
     ModuleState,
     Readiness,
-    Report,
     Rest,
     RunScripts,
 )
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
+from tests.support.modules.machine import (
+    Run,
+)
 
 CLEAN_STOP = ["stop_both", "transition", "stop_both force", "poststop", "transition"]
-
-
-@dataclass
-class Run:
-    """A machine whose scripts end at once, unless a test says otherwise."""
-
-    mode: ModuleMode = ModuleMode.FARM
-    max_loop: int = 3
-    scripts: list[str] = field(default_factory=list)
-    reports: list[str] = field(default_factory=list)
-    now_s: float = 0.0
-
-    def __post_init__(self) -> None:
-        self.machine = ModuleMachine(self.mode, LoopCounter(self.max_loop, 100.0))
-
-    def take(self, commands: list[ModuleCommand], failure: str = "") -> list[str]:
-        """Carry out `commands` and all that follow; the scripts that ran."""
-        before = len(self.scripts)
-        while commands:
-            ran = rests = False
-            for command in commands:
-                rests = rests or isinstance(command, Rest)
-                if isinstance(command, RunScripts):
-                    ran = True
-                    self.scripts += [f"{one.name}{' force' * one.force}" for one in command.transition.scripts]
-                elif isinstance(command, Report):
-                    self.reports.append(command.kind)
-            commands = self.machine.finished(failure, self.now_s) if ran else self.machine.rested() if rests else []
-            failure = ""
-        return self.scripts[before:]
 
 
 def test_a_farm_module_starts_and_stops_in_safekits_order() -> None:

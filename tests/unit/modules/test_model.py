@@ -23,7 +23,7 @@ from farmd.modules import decisions, machine
 from farmd.modules.decisions import evaluate
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine, ScriptCall
-from tests.unit.modules.test_machine import Run
+from tests.support.modules.machine import Run
 
 MAX_LOOP = 3
 

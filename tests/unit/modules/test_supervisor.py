@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import time
-from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,7 +17,6 @@ import pytest
 from farmd.base.clock import boot_id
 from farmd.base.errors import FarmError, PeerError
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.config.module.reader import parse_module
 from farmd.config.module.values import ModuleConfig, ModuleMode, OtherModule, PairConfig
 from farmd.daemon.modules import manager
 from farmd.daemon.modules.fence import ApplicationFence
@@ -28,7 +25,6 @@ from farmd.daemon.modules.remote_resources import RemoteResources
 from farmd.daemon.modules.status import data_of, decisions
 from farmd.daemon.runtime.events import EventLog
 from farmd.host import systemd
-from farmd.host.systemd import UnitState
 from farmd.model.answers import DecisionData
 from farmd.model.resources import ResourceState
 from farmd.modules import memory
@@ -39,37 +35,16 @@ from farmd.modules.memory import ModuleMemory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.scripts import ScriptEnd, ScriptRunner
 from farmd.modules.supervisor import ModuleSupervisor
+from tests.support.modules.supervisor import (
+    Units,
+    end,
+    rest,
+    supervisor_maker,
+)
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.findings.worded import module_problems
 from tests.unit.waiting import until
-
-
-class Units:
-    """systemd with some running units."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *running: str) -> None:
-        self.running = set(running)
-        for function in (self.show, self.start, self.stop, self.kill, self.override):
-            monkeypatch.setattr(systemd, function.__name__, function)
-
-    async def show(self, unit: str) -> UnitState:
-        is_running = unit in self.running
-        return UnitState(
-            "loaded", "active" if is_running else "inactive", "", os.getpid() * is_running, "success", 0, 0
-        )
-
-    async def start(self, unit: str, timeout_s: float | None = None) -> None:
-        self.running.add(unit)
-
-    async def stop(self, unit: str, timeout_s: float) -> None:
-        self.running.discard(unit)
-
-    async def kill(self, unit: str) -> None:
-        self.running.discard(unit)
-
-    async def override(self, unit: str, settings: object, after: str = "") -> None:
-        pass
 
 
 @pytest.fixture
@@ -77,35 +52,12 @@ def units(monkeypatch: pytest.MonkeyPatch) -> Units:
     return Units(monkeypatch)
 
 
-@pytest.fixture
-def make(tmp_path: Path) -> Callable[[str], ModuleSupervisor]:
-    """A supervisor of the module `web`, as each farmd makes one."""
-
-    def tell(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-        EventLog(tmp_path).append(kind, text, {"module": "web", "cause": cause, **(more or {})})
-
-    outside = DaemonCalls(tell, lambda *_: None, lambda *_, **__: None, OtherModule, str, tmp_path / "api.sock")
-    (tmp_path / "web").mkdir()
-    return lambda text: ModuleSupervisor(parse_module(text, tmp_path / "web" / "module.toml"), tmp_path, outside)
+make = pytest.fixture(supervisor_maker, name="make")
 
 
 def decided(folder: Path) -> list[DecisionData]:
     """As the next farmd knows it."""
     return decisions(EventLog(folder).since(0, 100)).get("web", [])
-
-
-async def rest(supervisor: ModuleSupervisor) -> None:
-    """Until no script runs."""
-    changed = asyncio.Event()
-    supervisor.subscribe(changed.set)
-    while supervisor.machine.busy is not None:
-        changed.clear()
-        await changed.wait()
-
-
-async def end(supervisor: ModuleSupervisor) -> None:
-    await rest(supervisor)
-    supervisor.end()
 
 
 async def test_checks_on_demand_leave_out_only_what_a_person_has_stopped(units, make) -> None:

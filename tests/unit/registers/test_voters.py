@@ -43,7 +43,7 @@ from farmd.registers.store import StoredValue
 from farmd.registers.voter_disk import VOTER_SET_FILE, VoterDisk
 from farmd.registers.voters import Places, VoterConnections, VotersStore, random_bits
 from tests.raising import raises_variant
-from tests.unit.config.test_module_pair import PAIR, farm
+from tests.support.config.module_pair import PAIR, farm
 
 NAME = "5f" * 16
 ALL = frozenset(map(NodeId, (1, 2, 3)))

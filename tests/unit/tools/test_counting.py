@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.servers.counting import Told
-from tests.servers.test_ready_mirrors import ASKS, asks_for_a_black_out
+from tests.support.servers.ready_mirrors import ASKS, asks_for_a_black_out
 
 
 def is_alarm(folder: Path, lines: list[str]) -> bool:

@@ -4,33 +4,28 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 import json
-import socket
 import ssl
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from farmd.access import accounts, authenticator, passes, secrets
+from farmd.access import accounts, passes, secrets
 from farmd.access.accounts import Account
 from farmd.access.authenticator import Authenticator
 from farmd.access.passes import LoginSession
 from farmd.access.tries import FREE, WAIT_S, LoginTries
 from farmd.base.errors import NotPermitted
 from farmd.base.net.http_client import exchange
-from farmd.base.net.httpd import ClientLimits, HttpServer
+from farmd.base.net.httpd import ClientLimits
 from farmd.base.places import NAMED, NAMED_KEY
-from farmd.client import Client, network_socket
+from farmd.client import Client
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
-from farmd.daemon.api import unix_socket
 from farmd.daemon.runtime.events import EventLog, given
 from farmd.findings.catalogue.accounts import (
     LAST_ADMIN,
@@ -43,21 +38,21 @@ from farmd.findings.catalogue.accounts import (
     TOO_MANY_LOGINS,
 )
 from farmd.findings.catalogue.https_client import NODE_UNREACHABLE, NODE_UNTRUSTED
-from farmd.joining import certificates, founding
+from farmd.joining import certificates
 from farmd.model.callers import AccessRole, Caller
 from farmd.web.__main__ import build
-from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd
 from tests.raising import raises_kind
+from tests.support.web.access import (
+    RING,
+    farm_web,
+)
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.farms import config
 
-RING = KeyRing.new()
 OPS = Caller("ops", AccessRole.CONTROL)
 NOW_S = 1_800_000_000.0
-
-Ask = Callable[..., Awaitable[tuple[int, dict[str, Any]]]]
 
 
 def test_a_pass_is_believed_by_every_node_with_the_key_whichever_is_active() -> None:
@@ -191,38 +186,6 @@ def test_events_of_an_order_name_its_giver_and_later_ones_do_not(tmp_path: Path)
         assert log.append("a", "ordered")["data"] == {"by": "ops"}
         context = contextvars.copy_context()
     assert context.run(log.append, "b", "went on by itself")["data"] == {}
-
-
-@contextlib.asynccontextmanager
-async def farm_web(folder: Path, limits: ClientLimits) -> AsyncIterator[tuple[Ask, int]]:
-    """farm-web with TLS, before the real API with a farm that is not there; how to ask it, and its port."""
-    authority, authority_key = certificates.make_authority("web")
-    keys = {"ca.pem": authority, "ca.key": authority_key}
-    (folder / "ca.pem").write_text(authority)
-    founding.certify(folder, keys, "node1", "127.0.0.1")
-    stop, path = asyncio.Event(), network_socket(folder / "api.sock")
-    farmd = api.from_network(api.build(FakeFarmd(folder), (), Authenticator(RING)))
-    serving = asyncio.create_task(unix_socket.serve(farmd, path, stop))
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.setblocking(False)
-        port = listener.getsockname()[1]
-        server = HttpServer(build(folder, Farmd(path)), listener, limits, ShownCertificates(folder).tls)
-        await server.start()
-        trust = ssl.create_default_context(cafile=str(folder / "ca.pem"))
-
-        async def ask(method: str, path: str, caller: Caller | None = None) -> tuple[int, dict[str, Any]]:
-            asked = passes.digest(method, path, b"")
-            headers = {} if caller is None else authenticator.header(passes.issue(RING, caller, time.time(), asked))
-            connection = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
-            answer = await exchange(connection, method, path, headers)
-            return answer.status, json.loads(answer.body)
-
-        try:
-            yield ask, port
-        finally:
-            await server.stop()
-            stop.set()
-            await serving
 
 
 async def test_the_console_is_not_loaded_from_the_files_of_another_installation(

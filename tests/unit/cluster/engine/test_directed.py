@@ -30,8 +30,8 @@ from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
 from farmd.model.nodes import NodeId
 from farmd.model.routes import following, holders
 from farmd.model.view import ConfigId, View
+from tests.support.cluster.process import Filter
 from tests.unit import farms
-from tests.unit.cluster.engine.test_process import Filter
 from tests.unit.cluster.protocol.playbook import ALL, BOOTS, N0, N1, N2, VOTER_SET_FILE, Playbook, ballot, view
 
 MAC1, MAC2 = bytes((2, 0, 0, 0, 0, 1)), bytes((2, 0, 0, 0, 0, 2))

@@ -23,9 +23,9 @@ from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.cluster.protocol.values.binary import WireError
 from farmd.cluster.protocol.values.messages import Fetch, Repeat, decode, encode
 from farmd.config.farm import reader
-from tests.unit.cluster.engine.test_flood import write_farm
-from tests.unit.cluster.engine.test_formats import HEARTBEAT
-from tests.unit.cluster.engine.test_wire import A, B, channel, dropped, meet, opened
+from tests.support.cluster.formats import HEARTBEAT
+from tests.support.cluster.wire import A, B, channel, dropped, meet, opened
+from tests.unit.alone import write_farm
 
 MS, S = 10**6, 10**9
 REPEAT = Repeat(HEARTBEAT, 4, (77,))

@@ -25,8 +25,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm import reader
+from tests.support.cluster.wire import A, B, channel, meet, opened
 from tests.unit.alone import write_farm
-from tests.unit.cluster.engine.test_wire import A, B, channel, meet, opened
 from tests.unit.namespaces import Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(120)]

@@ -18,8 +18,6 @@ from farmd.cluster.protocol.values.messages import (
     ClusterMessage,
     Fetch,
     Goodbye,
-    Heard,
-    Heartbeat,
     Macs,
     PreVote,
     PreVoteReply,
@@ -35,12 +33,16 @@ from farmd.findings.catalogue.engine import NO_REAL_TIME
 from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import MAX_NODES, BootId, MemberState, NodeId
+from farmd.model.nodes import MAX_NODES, BootId, MemberState
 from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet
+from farmd.model.view import NO_BALLOT, ConfigId, View, VoterSet
+from tests.support.cluster.formats import (
+    BALLOT,
+    HEARTBEAT,
+    ONE,
+    TWO,
+)
 
-ONE, TWO = NodeId(1), NodeId(2)
-BALLOT = Ballot(7, ONE, BootId(11))
 VOTER_SET_FILE = VoterSet(BALLOT, (frozenset({ONE, TWO}),))
 NO_VOTER_SET = VoterSet(NO_BALLOT, (frozenset(),))
 VIEW = View(
@@ -52,10 +54,6 @@ VIEW = View(
     ConfigId(5),
     VOTER_SET_FILE,
     lease_ns=500,
-)
-FLAGS = (True, False, True, True, False, False, False, False, True)
-HEARTBEAT = Heartbeat(
-    BootId(11), 3, BALLOT, *FLAGS, 40, 2, (Heard(TWO, 9, 8, True),), (ConfigId(5),), bytes([Unavailability.NOT_WELL])
 )
 MESSAGES: tuple[ClusterMessage, ...] = (
     HEARTBEAT,

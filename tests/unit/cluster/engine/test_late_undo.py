@@ -26,8 +26,8 @@ from farmd.model.nodes import MemberState
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import ConfigId, View, weights_table
 from farmd.revisions import folder
+from tests.support.daemon.coordinator import Cluster, api_of, fill_disk
 from tests.unit import farms
-from tests.unit.daemon.changes.test_coordinator import Cluster, api_of, fill_disk
 
 LATE, TWO, THREE = farms.NODES
 EARLIER = ConfigId(0xEA51)

@@ -16,10 +16,10 @@ from farmd.model.bitmaps import CLOSED, Bitmaps
 from farmd.model.buckets import BUCKETS
 from farmd.model.rules import NO_RULE, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
+from tests.support.host.sockets import OTHER, VIP4, VIP6, Service, host_with_vips
 from tests.unit import farms
-from tests.unit.host.test_sockets import OTHER, VIP4, VIP6, Service, host
 
-__all__ = ["host"]
+host = pytest.fixture(host_with_vips, name="host")
 pytestmark = pytest.mark.root
 
 ANY_PORT = Rule(1, "", VIP4, Protocol.TCP, 0, Affinity.CLIENT_IP, 0, 65535)

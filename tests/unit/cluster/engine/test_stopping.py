@@ -12,8 +12,8 @@ import pytest
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.engine.stopping import GentleStop
 from farmd.cluster.protocol.values.requests import Depart, Leave
+from tests.support.cluster.process import until
 from tests.unit import farms
-from tests.unit.cluster.engine.test_process import until
 
 VIP = ip_address("127.0.0.77")
 

@@ -14,8 +14,8 @@ from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line
 from farmd.cluster.engine.report import EngineReport
 from farmd.host.launch import reap
+from tests.support.cluster.surprises import engine
 from tests.unit.alone import write_farm
-from tests.unit.cluster.engine.test_surprises import engine
 
 pytestmark = pytest.mark.timeout(120)
 

@@ -6,10 +6,8 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -21,38 +19,25 @@ from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json
 from farmd.base.net.rpc import Line, LineServer
 from farmd.cluster.engine import process as engine_room
-from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.net.transport import Transport
 from farmd.cluster.engine.net.wire import HEADER, MAX_DATAGRAM, Channel, Dropped
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.core import Node
-from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.cluster.protocol.values.messages import Fetch
-from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
 from farmd.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
 from farmd.model.bitmaps import CLOSED
 from farmd.model.nodes import BootId, NodeId, Role
 from tests.raising import raises_kind
+from tests.support.cluster.process import Filter, alone, connected, engine_of, until
+from tests.support.cluster.surprises import (
+    engine,
+)
+from tests.support.cluster.wire import RING, SECOND, meet, opened
 from tests.unit.alone import write_farm
-from tests.unit.cluster.engine.test_process import Filter, alone, before, connected, engine_of, until
-from tests.unit.cluster.engine.test_wire import RING, SECOND, meet, opened
 
 pytestmark = pytest.mark.timeout(60)
-
-
-@contextmanager
-def engine(config: Path, error_output: int) -> Iterator[subprocess.Popen[bytes]]:
-    command = [sys.executable, "-m", "farmd.cluster.engine.process", "--config", str(config)]
-    farm = reader.load(config)
-    ConfigStore(farm.state_dir).write_voter_set(voter_set_text(before(farm)))
-    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=error_output)
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
 
 
 async def serves(path: Path) -> bool:

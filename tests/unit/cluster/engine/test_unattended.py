@@ -34,8 +34,8 @@ from farmd.model.nodes import MemberState, NodeId
 from farmd.model.rules import MAX_VIPS
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import VoterSet
+from tests.support.cluster.process import Filter, alone, before, connected, engine_of, running, until
 from tests.unit import farms
-from tests.unit.cluster.engine.test_process import Filter, alone, before, connected, engine_of, running, until
 
 pytestmark = pytest.mark.timeout(60)
 

@@ -40,10 +40,10 @@ from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import USERS_UNREADABLE
 from farmd.model.callers import AccessRole, Caller
 from tests.raising import raises_kind
+from tests.support.web.access import farm_web
 from tests.unit import farms
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
-from tests.unit.web.test_access import farm_web
 
 
 def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:

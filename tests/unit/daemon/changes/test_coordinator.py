@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import random
 import ssl
@@ -19,22 +18,18 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from farmd import __version__
-from farmd.base.errors import ConfigError, FarmError, KernelError, PeerError, Refused
+from farmd.base.errors import ConfigError, FarmError, PeerError, Refused
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.farm import reader
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.keyring import KeyRing
-from farmd.config.farm.values import FarmConfig, Member
-from farmd.daemon.changes.coordinator import ChangeCoordinator
+from farmd.config.farm.values import Member
 from farmd.daemon.changes.edits import back_to
-from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
-from farmd.daemon.changes.round import LOCK, NEWEST, TAKE, AskServer
+from farmd.daemon.changes.round import NEWEST, AskServer
 from farmd.daemon.changes.routes import ConfigurationRoutes
-from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.api import SEVERAL_CHANGES
 from farmd.findings.catalogue.changes import (
@@ -56,12 +51,10 @@ from farmd.findings.catalogue.member_commands import TIEBREAKER_UNSAFE, TIEBREAK
 from farmd.findings.catalogue.operations import REVISION_LATE_BEHIND
 from farmd.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
 from farmd.joining import farm_text
-from farmd.joining.token import JoinToken
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.generation import Generation
 from farmd.model.nodes import BootId, NodeId
-from farmd.model.rules import Address
 from farmd.model.view import Ballot, ConfigId, VoterSet
 from farmd.operations import progress
 from farmd.operations.change import wait_in_force
@@ -70,17 +63,19 @@ from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
 from farmd.revisions.rekeying import KeyStep, after, former_members
-from farmd.revisions.revision import Revision, RevisionRank
+from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.coordinator import (
+    FARM_TOML,
+    KEY,
+    Cluster,
+    Newcomer,
+    api_of,
+    fill_disk,
+    members,
+)
 from tests.unit import farms
 
-KEY = KeyRing.new().render()
-FARM_TOML = """\
-[farm]
-name = "web"
-[[vip]]
-address = "192.0.2.100"
-"""
 MODULE = b"""\
 mode = "farm"
 services = ["nginx"]
@@ -92,99 +87,6 @@ port = 80
 MIRROR_MODULE = MODULE.replace(b'"farm"', b'"mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]')
 
 FULL = "it cannot be written: No space left on device"
-
-
-def members(count: int) -> str:
-    return "".join(
-        f'[[member]]\nname = "node{n}"\nnumber = {n}\naddresses = ["192.0.2.{n + 11}"]\n' for n in range(count)
-    )
-
-
-class Cluster:
-    """Servers that call each other's keepers; `away` can neither ask nor answer."""
-
-    def __init__(self, home: Path, count: int = 3) -> None:
-        self.away: set[str] = set()
-        self.impossible: set[Address] = set()
-        """VIPs that no server can have."""
-        self.nowhere: set[Address] = set()
-        """Addresses that no server has."""
-        self.missed = asyncio.Event()
-        self.loss = random.Random(0)
-        self.lost_share = 0.0
-        self.events: list[tuple[str, str]] = []
-        self.keepers = {f"node{n}": self._coordinator(home / f"node{n}", count) for n in range(count)}
-
-    def _coordinator(self, home: Path, count: int) -> ChangeCoordinator:
-        home.mkdir()
-        farm_toml = home / "farm.toml"
-        farm_toml.write_text(f'{FARM_TOML}{members(count)}[node]\nname = "{home.name}"\n')
-        (home / "farm.key").write_text(KEY)
-
-        async def ask(member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-            if member.addresses[0] in self.nowhere:
-                raise PeerError(member.name, "nobody answers there", "Wait")
-            return await self.deliver(home.name, member.name, path, body)
-
-        def tell(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
-            self.events.append((kind, text))
-
-        def examine(config: FarmConfig, is_agreed: bool) -> list[FarmError]:
-            lacks = [f"VIP {vip}" for vip in config.vips if vip in self.impossible and not is_agreed]
-            if config.me.addresses[0] != ip_address(f"192.0.2.{config.me.id + 11}"):
-                lacks.append(f"address {config.me.addresses[0]}")
-            rules = (
-                ()
-                if is_agreed
-                else [one.as_error() for one in two_databases(replace(config, state_dir=home / "state"))]
-            )
-            return [*rules, *(KernelError(what, "no interface has it", "Correct farm.toml") for what in lacks)]
-
-        return ChangeCoordinator(farm_toml, home / "state", tell, lambda: None, ask, examine)
-
-    async def deliver(self, source: str, target: str, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """As the API does it; the question or the answer may get lost."""
-        await asyncio.sleep(self.loss.random() / 1000)
-        if target in self.away:
-            self.missed.set()
-        if {source, target} & self.away or self.loss.random() < self.lost_share:
-            raise PeerError(target, "it is away", "Wait")
-        keeper, answer = self.keepers[target], {}
-        if path == NEWEST:
-            newest = keeper.newest()
-            answer = {"revision": newest.pack() if newest.rank > RevisionRank(*body["place"]) else ""}
-        elif path == LOCK:
-            new, mirrors = Revision.unpack(body["revision"]), body.get("new_mirrors", "").split()
-            await keeper.lock(new, RevisionRank(*body["based_on"]), ends=body["ends"], mirrors=mirrors)
-        elif path == TAKE:
-            await keeper.take(Revision.unpack(body["revision"]), needs_lock=True, begins=body.get("first", ""))
-        if self.loss.random() < self.lost_share:
-            raise PeerError(target, "it is away", "Wait")
-        return answer
-
-    def files(self, node: str) -> ClusterFiles:
-        return self.keepers[node].here()[1]
-
-    async def change(self, node: str, files: ClusterFiles, by: str, why: str, **how: Any) -> tuple[Revision, list[str]]:
-        made = await self.keepers[node].change(lambda _: (files, why), by, **how)
-        return made.new, list(made.later)
-
-    def with_vip(self, node: str, address: str) -> ClusterFiles:
-        files = self.files(node)
-        return ClusterFiles(f'{files.farm_toml}[[vip]]\naddress = "{address}"\n', files.keys, files.modules)
-
-    async def add_vip(self, node: str, address: str, why: str = "a test", **how: Any) -> tuple[Revision, list[str]]:
-        return await self.change(node, self.with_vip(node, address), "ops", why, **how)
-
-    async def catch_up(self) -> None:
-        """Every server asks the others once, as after a start."""
-        for keeper in self.keepers.values():
-            config = keeper.here()[0]
-            await keeper.catch_up([one for one in config.members if one != config.me])
-
-
-def api_of(keeper: ChangeCoordinator) -> ConfigurationRoutes:
-    return ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True)
 
 
 @pytest.fixture(autouse=True)
@@ -313,25 +215,6 @@ async def test_without_a_majority_only_who_takes_the_risk_changes_anything(clust
     made, _ = await cluster.change("node0", files, "ops", "a test", alone=True)
 
     assert made.number == 1
-
-
-class Newcomer:
-    """A server that wants to join by node0 of a cluster, and that all reach."""
-
-    def __init__(self, cluster: Cluster, home: Path, patch: pytest.MonkeyPatch) -> None:
-        patch.setattr("farmd.joining.echo.check", lambda *_: None)
-        patch.setattr("farmd.joining.network.is_behind_router", lambda _: False)
-        patch.setattr("farmd.joining.frames.fitting", lambda config, **_: config.delivery)
-        self.keeper = cluster.keepers["node0"]
-        for name in ("ca.pem", "ca.key"):
-            self.keeper.farm_toml.with_name(name).write_text(name)
-        config = replace(self.keeper.here()[0], engine_socket=home / "engine.sock")
-        self.admission: Any = ClusterAdmission(self.keeper, config, lambda *_: None)
-
-    async def join(self, **how: Any) -> None:
-        invited = await self.admission._invite(None, InviteBody(**how))
-        new = {"name": "new", "address": "192.0.2.40", "version": __version__}
-        await self.admission._join(None, JoinBody(JoinToken.parse(invited["token"]).secret.hex(), **new))
 
 
 async def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -912,13 +795,6 @@ async def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(clust
 
     store.write_voter_set(voter_set_text(replace(voter_set, lists=(frozenset(map(NodeId, range(3))),))))
     assert (await cluster.change("node0", without, "ops", "a test"))[0].number == 1
-
-
-def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ChangeCoordinator) -> None:
-    def add(_: Revision) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    monkeypatch.setattr(keeper.archive, "add", add)
 
 
 async def test_a_change_that_full_disks_refuse_names_them_and_can_be_ordered_again_at_once(cluster: Cluster) -> None:

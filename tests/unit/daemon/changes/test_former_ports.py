@@ -17,10 +17,10 @@ from farmd.daemon.changes.former_ports import note_ports, two_databases
 from farmd.daemon.changes.reload import Reloader
 from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING, TWO_DATABASES
 from tests.raising import raises_kind
+from tests.support.daemon.commands import backend_of
+from tests.support.daemon.coordinator import Cluster
+from tests.support.daemon.rollback import before_a_database, order
 from tests.unit import farms
-from tests.unit.daemon.changes.test_coordinator import Cluster
-from tests.unit.daemon.changes.test_rollback import before_a_database, order
-from tests.unit.daemon.membership.test_commands import backend_of
 
 
 def config_in(home: Path) -> FarmConfig:

@@ -43,15 +43,18 @@ from farmd.findings.catalogue.revisions import (
 )
 from farmd.findings.catalogue.timing import TIMING_SHORTER
 from farmd.findings.catalogue.traffic import TWO_DATABASES
-from farmd.model.callers import AccessRole, Caller
 from farmd.model.nodes import NodeId
 from farmd.operations.change import _before_last_change, _refuse_if_taken_back
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.coordinator import Cluster, api_of
+from tests.support.daemon.rollback import (
+    before_a_database,
+    order,
+)
+from tests.support.daemon.rules import started
 from tests.unit import farms
-from tests.unit.daemon.changes.test_coordinator import Cluster, api_of
-from tests.unit.daemon.changes.test_rules import started
 
 
 @pytest.fixture
@@ -164,12 +167,6 @@ def test_a_new_heartbeat_port_comes_with_a_warning_of_firewalls() -> None:
     now = farms.config()
     assert NEW_PORT_MAY_WAIT(port=4900) in warnings(now, replace(now, port=4900))
     assert not paragraphs(warnings(now, now))
-
-
-def order(cluster: Cluster, **body: Any) -> int:
-    """Order a change by the API of node0. Returns the revision's number."""
-    request = Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
-    return int(asyncio.run(api_of(cluster.keepers["node0"])._change(request, ChangeBody(**body)))["revision"])
 
 
 def test_a_new_heartbeat_port_is_refused_only_together_with_a_new_engine(tmp_path: Path) -> None:
@@ -308,18 +305,6 @@ def test_a_stale_file_does_not_bring_back_a_removed_server_that_still_has_the_ke
     with raises_kind(MEMBER_WAS_REMOVED, names=["node2"]):
         order(cluster, farm_toml=stale)
     assert order(cluster, farm_toml=stale, alone=True) == 2
-
-
-def before_a_database(home: Path, port: int) -> tuple[Cluster, Path]:
-    """Revision 1 has a rule for `port`. node0 has the files of a mirror module for port 5432, which nobody applied."""
-    cluster = Cluster(home)
-    rule = f'[[rule]]\nname = "first"\nvip = "192.0.2.100"\nprotocol = "tcp"\nport = {port}\n'
-    order(cluster, farm_toml=cluster.files("node0").farm_toml + rule)
-    module = home / "node0/modules/db"
-    module.mkdir(parents=True)
-    pair = 'mode = "mirror"\nnodes = ["node0", "node1"]\ndirectories = ["/srv/db"]\nservices = ["db"]\n'
-    (module / "module.toml").write_text(f'{pair}[[vip]]\naddress = "192.0.2.100"\n[[rule]]\nport = 5432\n')
-    return cluster, module
 
 
 @pytest.mark.parametrize("port", [80, 5432])

@@ -32,13 +32,10 @@ from farmd.revisions import folder
 from farmd.revisions.change_lock import LOCK_NS
 from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind, raises_variant
-from tests.unit.daemon.changes.test_coordinator import Cluster, Newcomer, api_of, members
-
-
-def started(home: Path, count: int = 3) -> Cluster:
-    cluster = Cluster(home, count)
-    asyncio.run(cluster.catch_up())
-    return cluster
+from tests.support.daemon.coordinator import Cluster, Newcomer, api_of, members
+from tests.support.daemon.rules import (
+    started,
+)
 
 
 def proposed(cluster: Cluster, **body: str) -> ClusterFiles:

@@ -13,8 +13,6 @@ import pytest
 from farmd.base.errors import FarmError, PeerError, error_of
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.farm_backend import DaemonBackend
-from farmd.daemon.membership.leave import Departure
 from farmd.daemon.policy.preflight import check_drain
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.findings.catalogue.member_commands import (
@@ -26,20 +24,14 @@ from farmd.findings.catalogue.member_commands import (
 from farmd.model.nodes import MemberState, Role
 from farmd.model.view import weights_table
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.commands import (
+    backend_of,
+)
+from tests.support.daemon.coordinator import Cluster
+from tests.support.daemon.preflight import FARM, ONE, THREE, TWO, seen
 from tests.unit import farms
-from tests.unit.daemon.changes.test_coordinator import Cluster
-from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, seen
-from tests.unit.fake_engine import FakeEngine
 
 _SILENT = PeerError("node2", "it is silent", "Switch it on")
-
-
-def backend_of(report: EngineReport, call: AsyncMock, config: FarmConfig = FARM) -> tuple[DaemonBackend, AsyncMock]:
-    """node1's backend, whose calls to other nodes go to `call`; and what gets its orders to the engine."""
-    engine = FakeEngine(report)
-    nodes = MagicMock(call=call)
-    departure = Departure(engine, config, MagicMock(), nodes=nodes)
-    return DaemonBackend(MagicMock(), MagicMock(), config, engine, None, departure, nodes), engine.ask
 
 
 @pytest.mark.parametrize("node", ["node2", "node3"])

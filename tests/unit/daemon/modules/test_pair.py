@@ -51,8 +51,8 @@ from farmd.model.view import weights_table
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.takeover import PairState, ReplicaRole
 from tests.raising import raises_kind, raises_variant
+from tests.support.cli.elsewhere import NOW, SECOND
 from tests.unit import fake_farmd, farms
-from tests.unit.cli.test_elsewhere import NOW, SECOND
 from tests.unit.fake_agent import FakeAgent
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.findings.worded import module_problems

@@ -23,7 +23,7 @@ from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision
-from tests.unit.daemon.test_lifetime import with_mirror
+from tests.support.daemon.lifetime import with_mirror
 from tests.unit.fake_agent import FakeAgent
 
 WAITED = memory.ModuleMemory(boot=boot_id(), wanted=True)

@@ -14,11 +14,10 @@ from farmd.daemon.modules import updating
 from farmd.daemon.modules.updating import ApplicationUpdate
 from farmd.findings.catalogue.updates import UPDATE_IN_PLACE
 from farmd.mirror.datapath import package_update
-from tests.unit.modules import test_supervisor
-from tests.unit.modules.test_supervisor import Units, end
+from tests.support.modules.supervisor import Units, end, supervisor_maker
 from tests.unit.waiting import until
 
-make = test_supervisor.make
+make = pytest.fixture(supervisor_maker, name="make")
 
 
 @pytest.mark.parametrize("package_starts_it", [False, True])

@@ -12,8 +12,8 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.model.nodes import MemberChange
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, Departures, VoterSet, weights_table
+from tests.support.daemon.commands import backend_of
 from tests.unit import farms
-from tests.unit.daemon.membership.test_commands import backend_of
 
 ONE, TWO, THREE = farms.NODES
 FARM = farms.config()

@@ -11,9 +11,6 @@ import pytest
 from farmd.base.errors import Refused
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Member, Profile
-from farmd.daemon.changes import rules
-from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.policy.preflight import check_drain, check_leave
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.findings.catalogue.changes import CHANGE_UNSERVES_GROUP
@@ -28,23 +25,15 @@ from farmd.model.nodes import MemberState, NodeId, Role
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import weights_table
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.preflight import (
+    FARM,
+    ONE,
+    THREE,
+    TWO,
+    check_served,
+    seen,
+)
 from tests.unit import farms
-
-ONE, TWO, THREE = farms.NODES
-FARM = farms.config()
-
-
-def seen(states: Mapping[NodeId, MemberState], drained: frozenset[NodeId] = frozenset()) -> EngineReport:
-    """Node 0's report: the others in these states, up unless said; who is silent is in no view."""
-    silent = {MemberState.FAILED, MemberState.LEFT, MemberState.UNSEEN}
-    members = frozenset(node for node in farms.NODES if states.get(node) not in silent)
-    report = farms.report(farms.view(members, drained))
-    peers = tuple(replace(peer, state=states.get(peer.id, MemberState.UP)) for peer in report.peers)
-    return replace(report, peers=peers)
-
-
-def check_served(now, after, view) -> None:
-    rules.check(Proposal(Via.DIFF, now, after, serving=Prediction(now, view)))
 
 
 def test_a_configuration_may_not_give_the_last_serving_node_the_weight_0() -> None:

@@ -38,10 +38,10 @@ from farmd.model.view import Departures, View, weights_table
 from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
 from tests.raising import raises_kind, raises_variant
+from tests.support.daemon.commands import backend_of
+from tests.support.daemon.coordinator import Cluster
+from tests.support.daemon.preflight import FARM, ONE, THREE, TWO, check_served, seen
 from tests.unit import farms
-from tests.unit.daemon.changes.test_coordinator import Cluster
-from tests.unit.daemon.membership.test_commands import backend_of
-from tests.unit.daemon.policy.test_preflight import FARM, ONE, THREE, TWO, check_served, seen
 
 GATEWAY = ip_address("10.77.0.1")
 PAIR = replace(FARM, voters=frozenset({ONE, TWO}), members=FARM.members[:2])

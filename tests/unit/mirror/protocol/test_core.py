@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from unittest.mock import ANY
 
 import pytest
 
-from farmd.base.errors import FarmError
 from farmd.findings.catalogue.roles import (
     ARBITER_IS_BEHIND,
     ARBITER_IS_NEW,
@@ -80,7 +78,7 @@ from farmd.mirror.protocol.handshake import HandshakeResult, shake_hands
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop, VerifyRequest
-from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings, PeerSync
+from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.model.arbiter import (
     Claim,
     ClaimReason,
@@ -90,81 +88,30 @@ from farmd.model.arbiter import (
     decide_by_operator,
     own_register_after,
 )
-from farmd.model.generation import BLANK, Cause, Generation, HistoryEntry, Relation, newer, relation
+from farmd.model.generation import BLANK, Cause, Generation, Relation, newer, relation
 from farmd.model.nodes import NodeId
-from tests.raising import assert_kind, assert_variant
-
-MIRROR = bytes(range(16))
-ONE, TWO = NodeId(1), NodeId(2)
-G1, G2, OTHER = Generation(1, 11), Generation(2, 22), Generation(2, 99)
-SETTINGS = MirrorSettings(MIRROR, ONE, TWO)
-
-
-def _era(generation: Generation, node: NodeId = ONE) -> HistoryEntry:
-    return HistoryEntry(generation, node, 0, Cause.PROMOTED)
-
-
-RECORD = MirrorRecord(MIRROR, ONE, generation=G1, consistent=True, history=(_era(G1),))
-PEER = Hello(MIRROR, TWO, G1, (_era(G1),), consistent=True, primary=False, claiming=False, log_usable=True)
-
-
-def _tags() -> Iterator[int]:
-    yield from range(1000, 2000)
-
-
-def _node(record: MirrorRecord | None = RECORD, settings: MirrorSettings = SETTINGS) -> MirrorCore:
-    tags = _tags()
-    node = MirrorCore(settings, record, lambda: next(tags))
-    node.handle(0, Recovered(True))
-    return node
-
-
-def _claim(commands: list[MirrorCommand]) -> Claim:
-    return next(command.claim for command in commands if isinstance(command, ClaimRegister))
-
-
-def _primary() -> MirrorCore:
-    node = _node()
-    claim = _claim(node.handle(0, Requested(Promote())))
-    node.handle(0, ClaimAnswered(claim, RegisterAnswer(True, Register(claim.new, ONE, 2))))
-    return node
-
-
-def _all_sent(node: MirrorCore, session: int = 1) -> MirrorCore:
-    """The peer has everything, and has not confirmed that yet."""
-    node.handle(0, PeerConnected(session))
-    node.handle(0, PeerSaid(session, PEER))
-    node.handle(0, PeerSaid(session, TargetReady()))
-    node.handle(0, ResyncSent(session))
-    return node
-
-
-def _synced() -> MirrorCore:
-    node = _all_sent(_primary())
-    node.handle(0, PeerSaid(1, Consistent(node.record.generation)))
-    return node
-
-
-def _kinds(commands: list[MirrorCommand]) -> list[type]:
-    return [type(command) for command in commands]
-
-
-def _said(commands: list[MirrorCommand]) -> list[type]:
-    return [type(command.message) for command in commands if isinstance(command, SendToPeer)]
-
-
-def _error(commands: list[MirrorCommand]) -> FarmError:
-    return next(command.error for command in commands if isinstance(command, RequestRefused))
-
-
-def _assert_refused(commands: list[MirrorCommand], kind: FindingKind, **values: object) -> None:
-    assert_variant(_error(commands), kind, **values)
-
-
-def _refusal(commands: list[MirrorCommand]) -> str:
-    """For tests of the advice: one code has several, by what the node knows of its peer."""
-    return str(_error(commands))
-
+from tests.raising import assert_kind
+from tests.support.mirror.core import (
+    G1,
+    G2,
+    ONE,
+    OTHER,
+    PEER,
+    RECORD,
+    SETTINGS,
+    TWO,
+    _all_sent,
+    _assert_refused,
+    _claim,
+    _era,
+    _error,
+    _kinds,
+    _node,
+    _primary,
+    _refusal,
+    _said,
+    _synced,
+)
 
 # ---- promotion ----
 

@@ -19,7 +19,7 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.messages import BecomeTarget
 from farmd.mirror.protocol.requests import ResyncRequest
 from farmd.model.generation import BLANK, Generation
-from tests.unit.mirror.protocol.test_core import PEER, _primary, _said, _synced
+from tests.support.mirror.core import PEER, _primary, _said, _synced
 
 FOUND = ReplicasDisputed(True)
 

@@ -27,7 +27,7 @@ from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, Resy
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase
 from farmd.model.arbiter import Claim, ClaimReason, Register, decide
 from farmd.model.generation import BLANK, Cause, Generation
-from tests.unit.mirror.protocol.test_core import (
+from tests.support.mirror.core import (
     G1,
     G2,
     ONE,
