@@ -282,7 +282,8 @@ def facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
         reason = f" ({attached['reason']})" if attached["reason"] else ""
         yield "filter", f"{attached['interface']} {attached['mode']}{reason}"
     here = {module["name"] for module in status.get("modules", ())}
+    used = here | {rule["group"] for rule in status["rules"]}
     for condition in status.get("conditions", ()):
         name, group, finding = condition["name"], condition["group"], condition["finding"]
-        if finding and (name != "module" or group in here):  # Another node's module is never met here.
+        if finding and group in (here if name == "module" else used):  # Another node's module is never met here.
             yield "condition", f"{name} of {group} is {condition['state']}: {printable(finding['text'])}"

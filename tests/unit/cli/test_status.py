@@ -71,13 +71,14 @@ web   10.77.0.100  80/tcp  client-ip  default
 
 def test_only_open_conditions_of_this_node_are_shown():
     conditions = [
-        {"group": "web", "name": "shared-paths", "state": "unmet", "finding": {"text": "it lacks version 3"}},
+        {"group": "default", "name": "shared-paths", "state": "unmet", "finding": {"text": "it lacks version 3"}},
+        {"group": "unused", "name": "shared-paths", "state": "unmet", "finding": {"text": "it lacks version 3"}},
         {"group": "job", "name": "shared-paths", "state": "met", "finding": None},
         {"group": "db", "name": "module", "state": "unknown", "finding": {"text": "it is for other nodes"}},
     ]
     lines = [line for line in shown(farm_status() | {"conditions": conditions}).splitlines() if "condition" in line]
 
-    assert lines == ["  condition shared-paths of web is unmet: it lacks version 3"]
+    assert lines == ["  condition shared-paths of default is unmet: it lacks version 3"]
 
 
 def test_the_last_drill_of_a_module_is_the_last_line_while_the_module_is_there() -> None:
@@ -150,6 +151,26 @@ witness  UNSEEN    -                -  witness
 node2 still serves 1 connection of clients that have moved to other nodes"""
     )
     assert "lease     ended: this node accepts nothing\n  profile   exclusive, exclusive=false" in shown(status)
+
+
+def test_a_healthy_site_with_a_database_fits_15_lines():
+    trial = {"at": NOW, "good": True, "text": "db started on a clone", "running": False}
+    module = {"readiness": "Ready", "since": NOW, "wanted": True, "trouble": "", "waits_for": "", "checks": []}
+    site = module | {"name": "default", "mode": "farm", "state": "UP", "serving": True}
+    primary = module | {"name": "db", "mode": "mirror", "state": "PRIM", "serving": True}
+    standby = primary | {"state": "SECOND", "serving": False, "trial": trial}
+    story = {"id": "a1", "about": "db", "nodes": ["node1"], "at": NOW, "text": "db was handed over."}
+    status = farm_status() | {"pairs": {"db": ["node2", "node3"]}, "stories": [story], "modules": [site]}
+    said = {"node2": status | {"modules": [site, primary]}, "node3": status | {"modules": [site, standby]}}
+
+    lines = shown(status, verbose=False, said=said).splitlines()
+
+    assert lines[0].endswith(": healthy")
+    assert lines[-2:] == [
+        "node3: the standby of db last passed its drill 0s ago",
+        "0s ago: db was handed over. (farmctl why a1)",
+    ]
+    assert len(lines) <= 15
 
 
 def test_without_quorum_no_node_has_a_share():
