@@ -13,8 +13,8 @@ enum meter_constant {
 	WAITS_MASK = FARM_WAITS - 1,
 	FLIGHT_BYTES = 1 << 24, // sequence numbers that are further apart belong to different connections
 	NO_TICKET_YET = 1,	// see farm_wait_key.greeting
-	ONE_MORE_TICKET = 2,	// the client has sent data after what may have been the first of two
-	NO_MORE_TICKETS = 3,	// both have left
+	ONE_MORE_TICKET = 2, // a resumed session gets one; or the client has spoken after what may be the first of two
+	NO_MORE_TICKETS = 3, // both have left
 };
 
 // A TCP segment or a UDP datagram, in either direction.
@@ -228,7 +228,7 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 	if (content == CONTENT_HELLO || (key.state == FARM_WAITS_HELLO && content != CONTENT_CONTROL))
 		farm_begin_wait(m, slot, FARM_WAITS_HELLO, NO_TICKET_YET);
 	else if (content == CONTENT_HANDSHAKE || (key.state == FARM_GREETED && may_be_finished(&m->data)))
-		farm_begin_wait(m, slot, FARM_IDLE, NO_TICKET_YET);
+		farm_begin_wait(m, slot, FARM_IDLE, key.state == FARM_GREETED ? key.greeting : NO_TICKET_YET);
 	else if (content == CONTENT_DATA && takes_turns(slot, key))
 		farm_begin_wait(m, slot, FARM_WAITS_ANSWER, greeting_after_request(key));
 	else if (content == CONTENT_DATA && !(is_stream(key) && may_be_pong(&m->data)))
@@ -344,6 +344,8 @@ __noinline __u64 farm_after_data(__u64 word, const struct payload *data, __u32 i
 	record = record_bytes(data);
 	if (key.state == FARM_WAITS_HELLO) {
 		key.state = FARM_GREETED;
+		if (data->bytes <= TLS_RESUMED_BYTES)
+			key.greeting = ONE_MORE_TICKET;
 	} else if (key.greeting && key.greeting != NO_MORE_TICKETS && may_be_ticket(record) &&
 		   (data->bytes == record || data->bytes == 2 * record)) {
 		// One such record may be the answer. Two of the same size are tickets.

@@ -16,6 +16,7 @@ enum payload_constant {
 	TLS_FINISHED_SHA384_BYTES = 74,
 	TLS_LAST_FLIGHT_BYTES = 107, // ChangeCipherSpec and Finished, with the longest MAC
 	TLS_SETTINGS_BYTES = 96,     // the frames with which an HTTP/2 server begins fit into such a record
+	TLS_RESUMED_BYTES = 300,     // a server's handshake without a certificate
 	TICKET_BLOCK_BYTES = 16,
 	TICKET_LEAST_BYTES = 79,
 	TICKET_MOST_BYTES = 2047,

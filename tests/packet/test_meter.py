@@ -420,15 +420,16 @@ def test_tls_handshakes_and_tickets_are_no_answers(node, pem, newest, tickets, i
     assert node.count("waiting", "answers") == (0, 1)
 
 
-def test_a_quiet_websocket_waits_for_nothing_but_a_slow_request_does_after_goaway(node):
+@pytest.mark.parametrize(("handshake_bytes", "tickets"), [(821, 2), (260, 1)], ids=["new session", "resumed"])
+def test_a_quiet_websocket_waits_for_nothing_but_a_slow_request_does_after_goaway(node, handshake_bytes, tickets):
     listener = node.listen()
 
     def opened():
         client, server = node.connect(), node.keep(listener.accept()[0])
         say(client, server, record(22, 517))
-        say(server, client, record(22, 821))
+        say(server, client, record(22, handshake_bytes))
         say(client, server, record(20, 80))
-        for _ in range(2):
+        for _ in range(tickets):
             say(server, client, record(23, 271))
         say(client, server, record(23, 300))
         address, port = client.getsockname()

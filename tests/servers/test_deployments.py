@@ -149,7 +149,7 @@ class Releases:
         assert timed(self.site, stage(self.site, self.application, is_broken=True)[1]).returncode == 1
 
     def rollback(self):
-        assert timed(self.site, "farmctl sync rollback", "node2").returncode == 0
+        assert timed(self.site, "farmctl rollback release", "node2").returncode == 0
         self.history.append(self.history[-2])
 
     def hung_up(self, signal="HUP", at=LAST_TURN):
@@ -188,14 +188,15 @@ def test_ten_operations_fail_no_request_and_repeat_no_post(site, application):
 def test_chromium_and_its_streams_go_through_a_release_and_back(site):
     site.write("node1", {f"/srv/shop/{path}": text for path, text in release_files("v2").items()})
     with site.chromium() as tab:
-        for command, release in ((f"farmctl deploy /srv/shop --to {CODE}", "v2"), ("farmctl sync rollback", "v1")):
+        for command, release in ((f"farmctl deploy /srv/shop --to {CODE}", "v2"), ("farmctl rollback release", "v1")):
             assert timed(site, command).returncode == 0
             ended_s = time.monotonic()
             site.farm.wait("it asks again", partial(tab.pages, ended_s))
             assert {view.release for view in tab.pages(ended_s)} == {release}
         assert failed(tab.pages()) == []
-        reopened = {view.kind for view in tab.views() if view.is_served and view.release == "v2"}
-        assert reopened >= {RequestKind.EVENTS}
+        streams = [view for view in tab.views() if view.kind in (RequestKind.EVENTS, RequestKind.WEBSOCKET)]
+        assert failed(streams) == [], "no stream comes back to a node whose application is starting"
+        assert {view.kind for view in streams[2:]} == {RequestKind.EVENTS, RequestKind.WEBSOCKET}
 
 
 def test_the_nodes_go_back_in_turn_when_the_operation_is_killed(site):
@@ -218,7 +219,7 @@ def test_a_wrong_key_of_the_web_server_reaches_one_node_without_clients(site):
     reload = 'reload_command = "/usr/lib/farmd/reload-nginx nginx'
     ends = f"; if grep -q wrong {SITE_CERTIFICATE}; then systemctl kill --signal=KILL nginx; fi"
     with module_with(site, lambda text: text.replace(reload, reload + ends)), nobody_fails(site):
-        done = timed(site, f"echo wrong >>{SITE_CERTIFICATE}; farmctl --json sync")
+        done = timed(site, f"echo wrong >>{SITE_CERTIFICATE}; farmctl --json sync /etc/nginx")
         assert json.loads(done.stderr.splitlines()[-1])["data"]["finding"] == "sync-undone"
         assert "node1: has switched" not in done.stderr
         site.run("node1", "farmctl sync discard /etc/nginx")
