@@ -396,6 +396,7 @@ class SyncNode:
             state=self.state_of(tree),
             change_count=len(local),
             changes=first_of(local, _SHOWN),
+            removed_count=sum(kind is ChangeKind.REMOVED for kind in local.values()),
             cause=tree.cause,
             is_certbots=tree.config.certbot,
         )
