@@ -99,6 +99,8 @@ def _not_serving(status: FarmStatus) -> Iterator[Finding]:
             yield from _of_member(member)
     elif status["phase"] == "left":
         yield health.SELF_GONE()
+    elif not status.get("mirrors"):  # A mirror needs no cluster.
+        yield health.NO_CLUSTER()
 
 
 def _of_this_node(status: FarmStatus) -> Iterator[Finding]:

@@ -84,8 +84,7 @@ class StatusText:
             return f"cluster {style(status['farm'], 'bold')} as {self.answer.node} sees it{phase}: {health}"
         if status.get("mirrors"):  # A mirror needs no cluster.
             return f"{node}, with mirrors but in no cluster: {health}"
-        step = "`farmctl init` makes it the first node of a cluster; `farmctl join` lets it into one"
-        return f"{node} is in no cluster{'' if self.diagnosis.is_healthy else f': {health}'}\n   -> {step}"
+        return f"{node} is in no cluster"
 
     def _problems(self) -> Iterator[str]:
         """Each cause with its consequences beneath it. Causes with the same remedy stand together, above it."""

@@ -21,6 +21,12 @@ NODE_NOT_UP = error("node-not-up", "{node} is {state}", _EVENTS, runbook="node-l
 NODE_GONE = NODE_NOT_UP.variant(text="{node} has left the farm")
 SELF_GONE = NODE_NOT_UP.variant(text="this server takes no clients until it is back in the farm")
 SELF_WITHOUT_LEASE = NODE_NOT_UP.variant(text="this node has no lease", runbook="no-quorum")
+NO_CLUSTER = error(
+    "no-cluster",
+    "nothing is protected while this server is in no cluster",
+    "`farmctl init` makes it the first node of a cluster; `farmctl join` lets it into one",
+    runbook="join-fails",
+)
 NODE_UNAVAILABLE = error(
     "node-unavailable", "{peer} gets no new clients of group {group} ({why})", _EVENTS, runbook="module-restarts"
 )

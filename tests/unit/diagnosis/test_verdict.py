@@ -161,3 +161,10 @@ def test_a_removed_server_says_only_that_though_it_hears_nobody():
     health, _ = judge(cluster)
     assert health.reasons == health.problems == [cause.problem for cause in health.causes]
     assert [problem["code"] for problem in health.problems] == ["node-removed"]
+
+
+@pytest.mark.parametrize(("has_mirror", "reasons"), [(False, ["no-cluster"]), (True, [])])
+def test_a_server_in_no_cluster_is_healthy_only_with_a_mirror(has_mirror, reasons):
+    status = Cluster().said["node2"] | {"farm": "", "phase": "no farm", "view": None, "pairs": {}, "modules": []}
+    status |= {"members": [], "rules": [], "mirrors": status["mirrors"] * has_mirror}
+    assert [reason["code"] for reason in diagnose(status).reasons] == reasons
