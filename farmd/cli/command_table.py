@@ -84,7 +84,7 @@ COMMANDS = {
     "deploy": Listed("deploy", "./build --to /var/www/shop --canary 5"),
     "sync publish": Listed("sync", "/var/www -m 'new prices'"),
     "sync discard": Listed("sync", "--node node2"),
-    "apply": Listed("cluster.apply", "--dry-run"),
+    "apply": Listed("cluster.configuration", "--dry-run"),
     "history": Listed("cluster.history", "7"),
     "rollback": Listed("cluster.history", "7"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),

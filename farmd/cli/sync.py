@@ -8,12 +8,10 @@ from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
-from typer.core import TyperGroup
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted
 from farmd.base.terminal import printable
-from farmd.cli.options import add_verb
 from farmd.cli.output import local_clock, table
 from farmd.cli.session import Session, verb
 from farmd.model.rolling import ReleaseOrder
@@ -151,14 +149,3 @@ def go_back(
 def discard(session: Session, paths: PathsArgument = None) -> None:
     """Undo what was changed on this node only. The changed files are kept in /var/lib/farmd/sync/kept."""
     session.follow(operation.sync(session, "discard", _named(paths), scan=True))
-
-
-class _PublishByDefault(TyperGroup):
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        is_named = args and args[0] in (*self.commands, *ctx.help_option_names)
-        return super().parse_args(ctx, args if is_named or ctx.resilient_parsing else ["publish", *args])
-
-
-sync = typer.Typer(cls=_PublishByDefault, help="Publish this node's shared files to all nodes.", rich_markup_mode=None)
-for _verb in (publish, status, history, rollback, discard):
-    add_verb(sync, _verb)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl apply`, `diff` and `confirm`: the cluster's one configuration."""
+"""`farmctl apply` and `cluster confirm`: the cluster's one configuration."""
 
 from __future__ import annotations
 
@@ -27,14 +27,17 @@ AloneOption = Annotated[
 def apply(
     session: Session,
     file: FileArgument = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", "-n", help="Only show what would change, and all errors")
+    ] = False,
     confirm: Annotated[
         int,
         typer.Option(
             "--confirm",
             metavar="SECONDS",
             min=0,
-            help="Undo the change after this time, unless you run `farmctl confirm`. "
-            "New keys stay, and so do the servers' new names and addresses",
+            help="Undo the change after this time, unless you run `farmctl cluster confirm`. "
+            "New keys stay, and so do the nodes' new names and addresses",
         ),
     ] = 0,
     alone: AloneOption = False,
@@ -42,17 +45,19 @@ def apply(
     """Bring this node's farm.toml and modules to all nodes.
 
     First every node that can be reached checks the files. If the files have an error, nothing changes. No connection
-    is reset, unless `farmctl diff` says so. A node that is off gets the files before it serves again.
+    is reset, unless --dry-run says so. A node that is off gets the files before it serves again.
     """
-    session.follow(change.apply(session, farm_toml=_text(file), confirm_s=confirm, alone=alone))
+    if dry_run:
+        _show_difference(session, file)
+    else:
+        session.follow(change.apply(session, farm_toml=_text(file), confirm_s=confirm, alone=alone))
 
 
-@verb(any_node=True)
-def diff(session: Session, file: FileArgument = None) -> None:
-    """Show what `farmctl apply` would change, and all errors."""
+def _show_difference(session: Session, file: Path | None) -> None:
     answer = change.patient_client(session).compare_configuration(farm_toml=_text(file))
     others = [
-        f"{name} has loaded other files, which `farmctl apply` here replaces. See `farmctl --node {name} diff`"
+        f"{name} has loaded other files, which `farmctl apply` here replaces. "
+        f"See `farmctl --node {name} apply --dry-run`"
         for name in answer.data.get("differing", ())
     ]
     parts = [answer.data["difference"], answer.data.get("node_edit"), *others]

@@ -123,7 +123,7 @@ def test_the_table_has_every_verb():
             if any(ast.unparse(mark).startswith("verb(") for mark in getattr(node, "decorator_list", ())):
                 unlisted |= {(module, node.name)} - listed
 
-    assert unlisted <= {("farmd.cli.cluster.configuration", name) for name in ("apply", "diff")}, "`apply` calls these"
+    assert unlisted == set()
 
 
 @pytest.mark.parametrize(
