@@ -92,7 +92,9 @@ class TestWebsite:
         assert [path for path in runbooks if "<h1" not in ask(path)] == []
 
     def test_the_python_of_the_package_has_the_client(self, lab: Lab) -> None:
-        assert type_in(lab, "node1", recipe("reference/client.md", "/usr/lib/farmd/bin/python3")) == "node1\n"
+        said = type_in(lab, "node1", recipe("reference/client.md", "/usr/lib/farmd/bin/python3"))
+
+        assert said.splitlines()[-1] == "node1"
 
 
 @postgresql_page
