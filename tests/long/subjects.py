@@ -54,6 +54,7 @@ SUBJECTS = {
     "farmd/config/keepalived": "lab/keepalived servers/keepalived",
     "farmd/config/mirror": f"{_DATABASES} mirror/* released/*",
     "farmd/config/safekit": "servers/safekit",
+    "farmd/diagnosis": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
     "farmd/findings": f"{_DIAGNOSIS} browser/stage lab/balancing lab/host",
     "farmd/lab": "lab/* servers/power servers/cluster servers/reference_site browser/ways metrics/*",
     # The farm.

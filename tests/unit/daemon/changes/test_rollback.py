@@ -347,7 +347,9 @@ def test_apply_takes_no_mirror_module_away(tmp_path: Path) -> None:
 def test_a_module_whose_file_has_got_an_error_is_removed(tmp_path: Path) -> None:
     cluster, module = before_a_database(tmp_path, 80)
     order(cluster)
-    with patch(f"{__name__}.api_of", return_value=api_of(cluster.keepers["node0"])):  # farmd ran before the edit.
+    with patch(
+        "tests.support.daemon.rollback.api_of", return_value=api_of(cluster.keepers["node0"])
+    ):  # farmd ran before the edit.
         (module / "module.toml").write_text("an error")
         assert (order(cluster, module="db"), module.exists()) == (3, False)
 
