@@ -15,6 +15,7 @@ nav:
       - how-to/deploy.md
       - how-to/django.md
       - how-to/wordpress.md
+      - how-to/caddy.md
       - how-to/postgresql.md
       - how-to/mariadb.md
       - how-to/redis.md

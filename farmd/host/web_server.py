@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds a running web server's sites, and the units behind it: `python -m farmd.host.web_server nginx|apache PID`.
+"""Finds a running web server's sites, and the units behind it: `python -m farmd.host.web_server TEMPLATE PID`.
 
 farmd may not read other users' files or see whose a socket is, so this is a program of its own. It reads the files
 itself: `nginx -T` would create missing logs and pid files, under SELinux with labels that nginx may be denied.
@@ -10,10 +10,12 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from farmd.base import programs
 from farmd.base.errors import reason_and_file
@@ -22,6 +24,7 @@ from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.module.sharing import WEB_ROOT
 from farmd.config.webserver.apache import read_apache
+from farmd.config.webserver.caddy import read_caddy
 from farmd.config.webserver.nginx import NginxBuild, read_nginx
 from farmd.config.webserver.outline import VirtualHost, WebOutline
 from farmd.host import writes
@@ -53,6 +56,8 @@ async def survey(ready: str, pid: int) -> WebSurvey:
 def outline_of(ready: str, pid: int) -> WebOutline:
     """Read the configuration that a server's command line names, or else the distribution's. Raises OSError."""
     command = _command_of(pid)
+    if ready == "caddy":
+        return read_caddy(_caddy_config(pid, command))
     options = dict(re.findall(r" -([cdfp]) ?(\S+)", command))
     if ready == "nginx":
         file = Path(options.get("p", ""), options.get("c", "/etc/nginx/nginx.conf"))
@@ -63,8 +68,48 @@ def outline_of(ready: str, pid: int) -> WebOutline:
     root = Path(options.get("d", "/etc/apache2" if is_debian else "/etc/httpd"))
     file = root / options.get("f", "apache2.conf" if is_debian else "conf/httpd.conf")
     file.stat()
+    return read_apache(file, root, _environment_of(pid))
+
+
+def _environment_of(pid: int) -> dict[str, str]:
     settings = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
-    return read_apache(file, root, dict(setting.partition("=")[::2] for setting in settings))
+    return dict(setting.partition("=")[::2] for setting in settings if setting)
+
+
+def _caddy_config(pid: int, command: str) -> dict[str, Any]:
+    """Have Caddy turn its file into JSON, which starts nothing."""
+    options = dict(re.findall(r" --?(config|adapter)[ =](\S+)", command))
+    program = Path(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)"))
+    if "config" not in options or not program.name.startswith("caddy"):
+        raise OSError("it was not started as `caddy run --config FILE`")
+    file, adapter = options["config"], options.get("adapter", "caddyfile")
+    is_json = file.endswith(".json") and "adapter" not in options
+    argv = ["/bin/cat", "--", file] if is_json else [str(program), "adapt", "--config", file, "--adapter", adapter]
+    try:
+        return dict(json.loads(_run_like(pid, argv)))
+    except ValueError as error:
+        raise OSError(f"{file} gives no JSON: {error}") from None
+
+
+def _run_like(pid: int, argv: Sequence[str]) -> str:
+    """Run a program with the variables of a process. Never with more rights than that: it may have chosen them."""
+    lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
+    status = {name: values.split() for name, _, values in (line.partition(":") for line in lines)}
+    done = subprocess.run(
+        argv,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        env=_environment_of(pid),
+        cwd=os.readlink(f"/proc/{pid}/cwd"),
+        user=int(status["Uid"][1]),
+        group=int(status["Gid"][1]),
+        extra_groups=[int(group) for group in status["Groups"]],
+    )
+    if done.returncode:
+        raise OSError(done.stderr.strip().rpartition("\n")[2] or f"exit status {done.returncode}")
+    return done.stdout
 
 
 def _nginx_build(pid: int) -> NginxBuild:

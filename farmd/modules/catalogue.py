@@ -116,6 +116,8 @@ class ReadyModule:
     stands for the address and port at which a node asks its own instance, and `{vip}` for the VIP."""
     access_logs: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """By unit, where the distribution that names it so has its access logs."""
+    replaces_farm: bool = False
+    """It is also used for `farm --service UNIT`, whose checks would miss how this application fails in a farm."""
     layout: tuple[Mapping[str, Any], ...] = ()
     """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
     packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
@@ -144,6 +146,8 @@ class ModulePlan:
     mirror_port: int = MIRROR_PORT
     unit: str = ""
     access_logs: tuple[str, ...] = ()
+    template: str = ""
+    """The entry that was used, if the plan has a unit."""
 
 
 @cache
@@ -241,6 +245,8 @@ async def plan(
     if entry.needs_image and not wanted.image:
         raise IMAGE_MISSING.error(name="--image", module=name, why=entry.needs_image)
     unit, state = await _unit(entry, wanted.service)
+    if name == ModuleMode.FARM:
+        entry = next((known for known in entries_for(unit) if known.replaces_farm), entry)
     entry = entry.for_command(state.exec_start)
     notes = [entry.note] if entry.note else []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
@@ -277,7 +283,7 @@ async def plan(
     # HAProxy may stand before a database, and then logs no status.
     is_web = not _WEB_PORTS.isdisjoint(ports) or any(check.startswith("http") for check in checks)
     logs = tuple(entry.access_logs.get(unit.removesuffix(".service"), ())) if is_web else ()
-    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit, logs)
+    return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit, logs, entry.name)
 
 
 def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:

@@ -69,6 +69,11 @@ def title_of(site: VirtualHost) -> str:
     return site.name or _pattern_of(site) or "the site without a name"
 
 
+def check_name_of(host: str) -> str:
+    """Return what stands for `host` in the name of a check. It must fit there, and still differ from the others."""
+    return host if len(host) <= 50 else f"{host[:41]}-{zlib.crc32(host.encode()):08x}"
+
+
 def _pattern_of(site: VirtualHost) -> str:
     """Return a name of the site that is a pattern, or comes from a variable."""
     return next((name for name in site.names if set(name) & set("~*?$")), "")
@@ -237,8 +242,5 @@ class SiteVisitor:
         return f"{scheme}://{authority.removesuffix(f':{_USUAL_PORTS[scheme]}')}"
 
     def _check(self, visit: SiteVisit) -> dict[str, str]:
-        name = visit.host
-        if len(name) > 50:  # It must fit into the name of a check, and still differ from the others.
-            name = f"{name[:41]}-{zlib.crc32(name.encode()):08x}"
         url = f"{self._origin(visit.scheme, '', visit.port)}/"
-        return {"http": url, "host": visit.host, "name": f"{name}-{visit.port}"}
+        return {"http": url, "host": visit.host, "name": f"{check_name_of(visit.host)}-{visit.port}"}

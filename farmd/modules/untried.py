@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import fields, replace
 
 from farmd.base.lack import may_be_gone
-from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
+from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.modules.memory import MemoryFile, content_of
 
 _PACE = ("interval_s", "rise", "fall", "sets_weight")
@@ -44,7 +44,13 @@ class UntriedChecks:
             if check.kind is not CheckKind.OCF
         }
         known, new_counts = before.checks or {}, before.checks is None or not before.wanted
-        untried = {name for name, digest in self._digests.items() if not known.get(digest, new_counts)}
+        # Also in a new module: a node that has never had the certificate has an error, not one that expires soon.
+        passive = (check for check in config.checks if check.action is ModuleAction.NONE)
+        watching = {check.resource for check in passive if check.certificate_s is not None}
+        untried = set()
+        for name, digest in self._digests.items():
+            if not known.get(digest, new_counts and name not in watching):
+                untried.add(name)
         if config.floating:  # Such a check may fail on a standby for good, and must keep the VIP away from it.
             untried -= {check.resource for check in config.checks if check.phase is CheckPhase.BEFORE}
         if before.wanted:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the ready modules `nginx` and `apache` propose for the sites that the server has."""
+"""What the ready modules `nginx`, `apache` and `caddy` propose for the sites that the server has."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.phrases import some_of
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.sharing import CERTBOT_FOLDER, SCRIPTS, WEB_ROOT
 from farmd.config.module.values import ModuleConfig
 from farmd.config.webserver.outline import VirtualHost
 from farmd.host import systemd, web_server
-from farmd.model.rules import Protocol
+from farmd.model.rules import Address, Protocol, at_port
 from farmd.modules.discovery import outermost
 from farmd.modules.site_logs import LogProof
-from farmd.modules.site_visits import SiteVisitor, title_of
+from farmd.modules.site_visits import SiteVisitor, check_name_of, title_of
 
 _PHP_FPM = "*php*-fpm*"
 
@@ -93,6 +94,20 @@ async def _prove_sites(
     proposal.access_logs, log_notes = await asyncio.to_thread(logs.choose, visited.served, visited.answered)
     proposal.notes += visited.notes + log_notes
     _add_roots(proposal, visited.served, found.unsafe_roots, config)
+    _watch_own_certificates(proposal, [site for site in visited.served if site.validates_alone], vip)
+
+
+def _watch_own_certificates(proposal: SiteProposal, sites: Sequence[VirtualHost], vip: Address) -> None:
+    """Have each node report a certificate that it lacks. Such a check stops nothing: a stopped server gets none."""
+    by_name = {site.name: site for site in sites}
+    for host, site in by_name.items():
+        url = f"https://{at_port(vip, site.listeners[0].port).removesuffix(':443')}/"
+        proposal.checks.append({"http": url, "host": host, "name": f"{check_name_of(host)}-tls", "certificate": "7d"})
+    if by_name:
+        proposal.notes.append(
+            f"WARNING: each node's Caddy gets its own certificate for {some_of(list(by_name))}. The authority's "
+            "requests reach any node, so some nodes will have none. Give all the same one: see `farmctl help caddy`"
+        )
 
 
 def _add_roots(

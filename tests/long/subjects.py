@@ -32,7 +32,7 @@ _DATABASES = (
     "servers/recover servers/restored servers/shutdown servers/standby_drill servers/two_mirrors "
     "servers/updates servers/wrong_settings"
 )
-_SHARED_PATHS = "lab/deploy lab/sync servers/deployments servers/django servers/sync servers/wordpress"
+_SHARED_PATHS = "lab/deploy lab/sync servers/caddy servers/deployments servers/django servers/sync servers/wordpress"
 _CHANGES = "lab/apply lab/reload lab/rules lab/timing lab/undo lab/upgrade"
 _JOINING = "lab/nodes lab/numbers servers/cluster servers/joining servers/pair"
 _PACKAGE = (
@@ -115,7 +115,7 @@ SUBJECTS = {
     # Tests type the commands of these pages.
     "README.md": "servers/manual",
     "docs": (
-        "lab/api_pages metrics/promtool servers/bgp servers/django servers/fronted servers/major_upgrade "
+        "lab/api_pages metrics/promtool servers/bgp servers/caddy servers/django servers/fronted servers/major_upgrade "
         "servers/manual servers/ready_mirrors servers/sync servers/updates servers/wordpress"
     ),
     "examples": ("metrics/* servers/ansible servers/manual servers/monitoring servers/safekit servers/wordpress"),

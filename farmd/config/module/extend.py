@@ -113,11 +113,12 @@ def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) ->
             ports.add(rule.ports[0])
             yield Append(("rule",), table | {"vip": str(rule.vip)} if set(old.vips) - {rule.vip} else table)
     checks = [one for one in new.checks if one.kind is not CheckKind.SERVICE]
-    sites = {(one.host or one.endpoint()[0], one.endpoint()[1]) for one in old.checks}
+    # A check of a site's certificate stops nothing, so it does not replace one of the site.
+    sites = {(one.host or one.endpoint()[0], one.endpoint()[1], not one.certificate_s) for one in old.checks}
     for check, table in zip(checks, planned.get("check", ()), strict=True):
         port = check.endpoint()[1]
         if check.host:
-            is_new = (check.host, port) not in sites
+            is_new = (check.host, port, not check.certificate_s) not in sites
         else:
             is_new = port in ports and all(one.target != check.target for one in old.checks)
         if is_new:

@@ -16,10 +16,16 @@ _LOCAL = (".git", ".hg", ".svn", "__pycache__")
 _SETTINGS = {
     "nginx": {"/etc/nginx": "nginx -t -q"},
     "apache": {"/etc/apache2": "apache2ctl -t", "/etc/httpd": "httpd -t"},
+    # As its user: root would create its logs, and could read a key that Caddy cannot.
+    "caddy": {"/etc/caddy": "runuser -u caddy -- caddy validate --config /etc/caddy/Caddyfile"},
 }
 """By ready module: where distributions keep its settings, and the command that validates them."""
 WEB_SERVERS = tuple(_SETTINGS)
-_RELOADS = {"nginx": f"{SCRIPTS}/reload-nginx", "apache": "systemctl try-reload-or-restart"}
+_RELOADS = {
+    "nginx": f"{SCRIPTS}/reload-nginx",
+    "apache": "systemctl try-reload-or-restart",
+    "caddy": "systemctl try-reload-or-restart",
+}
 """What reloads a unit. It succeeds on a node where the unit is stopped."""
 
 

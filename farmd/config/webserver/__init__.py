@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads the configuration of nginx and Apache for `module add`. Start in `outline`."""
+"""Reads the configuration of nginx, Apache and Caddy for `module add`. Start in `outline`."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd wants to know of a web server's configuration, and what the readers of both servers share.
+"""What farmd wants to know of a web server's configuration, and what the readers of all servers share.
 
 The readers refuse nothing and evaluate no condition. They find candidates, and each is tried before it is proposed.
 """
@@ -46,7 +46,7 @@ class SiteLog:
 
 @dataclass(slots=True)
 class VirtualHost:
-    """A site: nginx's `server`, or Apache's `<VirtualHost>`."""
+    """A site: nginx's `server`, Apache's `<VirtualHost>`, or a block of a Caddyfile."""
 
     names: list[str] = field(default_factory=list)
     """In lower case, and perhaps patterns."""
@@ -61,6 +61,8 @@ class VirtualHost:
     """The folders of other locations."""
     passed: list[str] = field(default_factory=list)
     """The beginnings of the URL paths that it passes to an application. "/" if the page / may be among them."""
+    validates_alone: bool = False
+    """The server gets the certificate by itself, and no other node can answer the authority for it."""
 
     @property
     def askable_names(self) -> list[str]:

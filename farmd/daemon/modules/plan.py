@@ -89,10 +89,10 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         old = await maybe_too_old(nodes) if is_managed and is_farm else []
     if is_farm:
         logs = None
-        if name in sharing.WEB_SERVERS:
-            sites = await _propose_sites(data, name, config, old)
+        if found.template in sharing.WEB_SERVERS:
+            sites = await _propose_sites(data, found.template, config, old)
             logs = sites.access_logs
-            shared = sharing.proposed(name, found.unit, sites.reloads, sites.roots)
+            shared = sharing.proposed(found.template, found.unit, sites.reloads, sites.roots)
             await _propose_shared(data, shared, sites.roots, found.unit, config, nodes)
         _propose_balance(data, found, logs, config, old)
     if wanted.image:
