@@ -26,6 +26,8 @@ class StagedRelease:
         """The arguments are those of `Client.begin_sync`."""
         self._cluster = cluster
         self._begin = partial(FollowedJob, cluster, action, paths, **wanted)
+        self._is_new = action != "rollback"
+        """The history lists a new release that fails. A rollback that fails is still to be done."""
         self._ended = threading.Event()
         self.paths: list[str] = []
         """This and the rest are known after `prepare`."""
@@ -45,7 +47,8 @@ class StagedRelease:
         self._ended.set()
         if not self._job.is_over:
             with suppress(FarmError):  # Without us, the job ends by itself.
-                self._send("abort", cause=f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "")
+                cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else ""
+                self._send("abort", cause=cause if self._is_new else "")
                 run(self._job.follow())
 
     def _keep_alive(self) -> None:
