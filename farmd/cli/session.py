@@ -191,7 +191,6 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
 
 def _lacks_module(error: NotFound) -> bool:
-    from farmd.compat.sentences import is_missing_module
     from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 
-    return NO_SUCH_MODULE.matches(error) or is_missing_module(error)
+    return NO_SUCH_MODULE.matches(error)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.compat.sentences import is_confirmation, kept_by_undo
+from farmd.compat.sentences import is_confirmation
 from farmd.findings.catalogue.operations import (
     RELOAD_NOT_ACCEPTED,
     RELOAD_TIMED_OUT,
@@ -49,7 +49,7 @@ def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
     if confirm_s := wanted.get("confirm_s"):
         achieved = f"revision {made} is taken back soon unless you run `farmctl confirm`"
         yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for `farmctl confirm`.
-        text = _fate((yield from wait_in_force(cluster, made)), made, difference)
+        text = _fate((yield from wait_in_force(cluster, made)), made)
     else:
         yield from wait_for_voters(cluster, f"the servers use revision {made}")
         text = "in force" if difference else ""
@@ -217,15 +217,14 @@ def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]
     return replace(answer, data=answer.data | {"text": text, "difference": changes})
 
 
-def _fate(now: Mapping[str, Any], made: int, difference: str) -> str:
+def _fate(now: Mapping[str, Any], made: int) -> str:
     """Say what has become of revision `made`, and how much time is left to confirm it. `now` is farmd's answer."""
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
         return "nothing that the servers share has changed, so there is nothing to confirm"
     left_s = now["confirm_left_s"]
-    kept = now["kept_by_undo"] if "kept_by_undo" in now else kept_by_undo(difference)  # Release 80bd2e1d.
-    return f"in force; {_undoing(kept, max(0, math.floor(left_s or 0)))}"
+    return f"in force; {_undoing(now['kept_by_undo'], max(0, math.floor(left_s or 0)))}"
 
 
 def _undoing(kept: Sequence[str], left_s: int) -> str:

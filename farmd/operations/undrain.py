@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import duration
-from farmd.compat.sentences import departing_node
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
 from farmd.model.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
@@ -98,7 +97,8 @@ def _has_left(status: FarmStatus, node: str) -> bool:
 
 def _is_leaving(status: FarmStatus, node: str) -> bool:
     """Whether `node` waits to leave, or has left."""
-    leaving = (departing_node(one) for one in status.get("problems", ()) if one.get("is_departure"))
+    departures = [problem["values"] for problem in status.get("problems", ()) if problem.get("is_departure")]
+    leaving = [values.get("node") or values["me"] for values in departures]
     return _has_left(status, node) or node in leaving
 
 

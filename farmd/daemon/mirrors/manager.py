@@ -28,7 +28,6 @@ from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
 from farmd.compat.mirror_agent import FirstAgent
-from farmd.compat.sentences import agents_advice, has_own_failure, removal_outcome
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors.status import (
@@ -426,7 +425,7 @@ class Mirrors(Controller):
             raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
-        said = removal_outcome(said or "", KEEPS_IMAGE)
+        said = said or ""
         if keeps_image := said.startswith(KEEPS_IMAGE):
             cause = said.removeprefix(KEEPS_IMAGE).rstrip(".")
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
@@ -548,7 +547,7 @@ class Mirrors(Controller):
 
     def _named(self, name: str, text: str) -> str:
         """An agent's text for people: with a server's name for "node 1"."""
-        if _NODE.search(text := agents_advice(name, text, has_module=name in self._modules)):
+        if _NODE.search(text):
             with suppress(FarmError):  # With an error in mirror.toml the numbers stay.
                 nodes = self._modules[name].nodes if name in self._modules else self.servers.of(self._config(name))
                 text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
@@ -559,10 +558,7 @@ class Mirrors(Controller):
         name, peer = status["name"], status.get("peer", {"connected": True})
         module = self._modules.get(name)
         found = mirror_finding(status, has_module=module is not None)
-        if "findings" in status:
-            is_ours = any(one["code"] != PEER_LOST.code for one in status["findings"])
-        else:  # An agent of release 80bd2e1d, or none.
-            is_ours = has_own_failure(status, self._named(name, str(peer.get("trouble", ""))))
+        is_ours = any(finding["code"] != PEER_LOST.code for finding in status.get("findings", ()))
         if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
             return found
         return found.kind(**found.values, node=module.nodes[2 - status["node"]])

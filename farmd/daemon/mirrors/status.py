@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.compat.sentences import promotion_advice
 from farmd.config.farm.values import Member
 from farmd.config.mirror.reader import MirrorConfig, address, load, load_or_recall
 from farmd.findings.catalogue.host import START_FAILED
@@ -60,7 +59,7 @@ class ServerNames:
 
 def with_stopped_module(status: AgentStatus) -> AgentStatus:
     """`status` without its advice to promote, for a module that is stopped on both servers: nothing would start."""
-    if promotion_advice(status) == PromotionAdvice.PLAIN:
+    if status.get("promotion_advice") == PromotionAdvice.PLAIN:
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
     return status
 
@@ -121,9 +120,10 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     if status["in_sync"]:
         return None
     if not status["serving"]:
-        if has_module and promotion_advice(status) == PromotionAdvice.PLAIN:
+        advice = status.get("promotion_advice")
+        if has_module and advice == PromotionAdvice.PLAIN:
             why = "nobody is primary"  # The module promotes a node, or says why it waits.
-        return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and bool(promotion_advice(status)))
+        return NO_PRIMARY(mirror=mirror, why=why, may_promote=not has_module and bool(advice))
     return (NOT_IN_SYNC_FOR_GOOD if _is_secondary_full(status) else NOT_IN_SYNC)(mirror=mirror, why=why)
 
 

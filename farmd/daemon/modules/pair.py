@@ -15,7 +15,6 @@ from farmd.base.net.codec import to_json
 from farmd.base.phrases import counted
 from farmd.client import module_path
 from farmd.cluster.engine.report import EngineReport
-from farmd.compat.sentences import is_about_image
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import MirrorConfig, load
 from farmd.daemon.mirrors.manager import Mirrors, MirrorsModule
@@ -590,7 +589,7 @@ class PrimaryStandby(Controller, Placement):
         except FarmError as error:
             give_up = f"{error.next_step}. To give up, run `farmctl module remove {self._supervisor.config.name}`"
             why = f"its files here cannot be the initial data yet: {error.cause}"
-            is_of_image = IMAGE_NOT_FILLED.matches(error) or NO_ROOM_TO_COPY.matches(error) or is_about_image(error)
+            is_of_image = IMAGE_NOT_FILLED.matches(error) or NO_ROOM_TO_COPY.matches(error)
             return WaitReason(why, give_up if is_of_image else "")
         self._supervisor.first_mark.unlink(missing_ok=True)
         return WaitReason("its files here become the initial data")

@@ -34,7 +34,12 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(ctl, tmp_path, monkeyp
         elif target == "/v1/configuration":
             kind, data = (
                 "Configuration",
-                {"revision": {"number": number, "confirm_s": confirm_s}, "is_in_force": True, "confirm_left_s": 60},
+                {
+                    "revision": {"number": number, "confirm_s": confirm_s},
+                    "is_in_force": True,
+                    "kept_by_undo": [],
+                    "confirm_left_s": 60,
+                },
             )
         elif target == "/v1/configuration/revisions/5":
             kind, data = "Revision", {"difference": "+ port = 81", "with_warnings": CHANGES}
@@ -59,12 +64,9 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(ctl, tmp_path, monkeyp
             "-",
             "the new server addresses and server names will",
         ),
-        ({}, "+ port = 81", "it is taken back in 15 s"),
-        ({}, "+ port = 81\nfarm.key: changed", "the new farm.key will stay"),
-        ({}, f"+ port = 81\n\n{MEMBERS_STAY}", "the new server addresses and server names will"),
     ],
 )
-def test_apply_says_what_its_undo_keeps_also_through_an_older_farmd(ctl, monkeypatch, answer, difference, undo):
+def test_apply_says_what_its_undo_keeps(ctl, monkeypatch, answer, difference, undo):
     now = {"revision": {"number": 5, "confirm_s": 60}, "is_in_force": True, "confirm_left_s": 15.5, **answer}
     answers = {
         ("POST", "/v1/configuration"): envelope("Change", {"revision": 5, "difference": difference, "text": "-"}),

@@ -203,7 +203,12 @@ def test_apply_says_how_much_time_is_left(monkeypatch: pytest.MonkeyPatch, numbe
     session = Mock(json=False)
     client, revision = session.client(), {"number": number, "confirm_s": 60, "why": "nobody confirmed"}
     client.change_configuration.return_value = Mock(warnings=(), data={"revision": 1, "difference": "", "text": ""})
-    client.configuration().data = {"revision": revision, "is_in_force": True, "confirm_left_s": 32.7}
+    client.configuration().data = {
+        "revision": revision,
+        "is_in_force": True,
+        "confirm_left_s": 32.7,
+        "kept_by_undo": [],
+    }
     client.status().data = {}
     monkeypatch.setattr(operation, "patient_client", lambda _: client)
     steps = []
@@ -213,4 +218,4 @@ def test_apply_says_how_much_time_is_left(monkeypatch: pytest.MonkeyPatch, numbe
 
 def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
     now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
-    assert operation._fate(now, 1, "") == "nothing that the servers share has changed, so there is nothing to confirm"
+    assert operation._fate(now, 1) == "nothing that the servers share has changed, so there is nothing to confirm"

@@ -16,7 +16,6 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_of_s, utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused, TimedOut, writing
-from farmd.compat.sentences import agents_advice
 from farmd.config.farm.values import Member, ServerConfig
 from farmd.config.mirror.reader import WANTED, Directory, MirrorConfig, save
 from farmd.daemon import main
@@ -30,12 +29,12 @@ from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.findings.catalogue.module_commands import MIRROR_HAS_MODULE
 from farmd.host import datafolders
-from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _whom_to_promote, _why
+from farmd.model.agent_status import PromotionAdvice
 from farmd.model.nodes import NodeId, Role
 from tests.raising import raises_kind
 from tests.unit.findings.worded import mirror_problems
@@ -56,9 +55,10 @@ def save_wanted(tmp_path: Path) -> None:
 
 def test_advice_to_promote_comes_with_its_command() -> None:
     status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
-    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"})
+    advice = {"why": "nobody is primary; promote either node", "promotion_advice": PromotionAdvice.PLAIN}
+    (problem,) = mirror_problems(status | advice)
     assert "`farmctl promote m`" in problem["next_step"]
-    (problem,) = mirror_problems(status | {"why": "nobody is primary; promote either node"}, ["m"])
+    (problem,) = mirror_problems(status | advice, ["m"])
     assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
     assert "promote" not in problem["text"]
     (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this replica"})
@@ -224,20 +224,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
     for text in said:
         is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
         assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
-        assert agents_advice("db", text, has_module=has_module) == text, "only older agents need that"
     assert "`farmctl mirror status db`" in why_no_resync(alone)
-
-
-async def test_the_advice_of_a_previous_releases_agent_is_fitted_to_the_mirror(mirrors) -> None:
-    mirrors.subscribe("db", MirrorsModule(("ann", "bob")))
-    step = "Promote node 2 instead. Or run `farmctl mirror resync NAME` here"
-    mirrors._processes["db"] = AsyncMock(ask=AsyncMock(side_effect=Refused("promote", "it is stale", step, "stale")))
-
-    with pytest.raises(Refused) as caught:
-        await mirrors.command("db", "promote", VerbOptions(by_itself=True))
-
-    fitted = "Do what `farmctl status` says on bob instead. Or run `farmctl mirror resync db` here: --accept stale"
-    assert caught.value.next_step == fitted
 
 
 async def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(

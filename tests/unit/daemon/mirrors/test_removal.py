@@ -98,11 +98,10 @@ guard_mounts.unguard = lambda *_: print("{}No space left on device", file=sys.st
 """
 
 
-@pytest.mark.parametrize("words", [removal.KEEPS_IMAGE, "/srv/share keeps its image: "], ids=["now", "earlier release"])
-def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder, tmp_path, words) -> None:
+def test_farmd_without_systemd_learns_that_the_files_are_still_in_the_image(folder, tmp_path) -> None:
     """Else it would start the application on a directory without its data."""
     told: list[object] = []
-    with mutated(tmp_path, _KEEPS_IMAGE.format(words)):
+    with mutated(tmp_path, _KEEPS_IMAGE.format(removal.KEEPS_IMAGE)):
         assert not asyncio.run(Mirrors(folder.parent, PlainProcesses(), lambda *event: told.append(event)).drop("m"))
     assert "No space left on device. Its files are still in the image" in str(told)
     assert not folder.exists()

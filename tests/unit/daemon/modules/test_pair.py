@@ -44,6 +44,7 @@ from farmd.findings.catalogue.module_commands import (
 )
 from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
+from farmd.model.agent_status import PromotionAdvice
 from farmd.model.nodes import NodeId
 from farmd.model.rules import ClientConnection, Protocol
 from farmd.model.unavailability import Unavailability
@@ -653,6 +654,9 @@ async def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_pro
     module._peer_said, name, why = there, module._mirror.name, f"nobody is primary; {advice}"
     mirrors.names = lambda: [name]
     mirrors.status.return_value = STATUS | {"name": name, "wanted": True, "serving": False, "why": why}
+    mirrors.status.return_value["promotion_advice"] = (
+        PromotionAdvice.PLAIN if "promote" in advice else PromotionAdvice.NONE
+    )
 
     shown = await mirrors.show()
 
