@@ -286,12 +286,9 @@ class TimedSwaps(Controller):
         self._last: dict[str, TimedSwapData] = {}
         self._tasks = Tasks()
 
-    async def run(self) -> None:
-        """Wait until cancelled, then cancel the timings that still run."""
-        try:
-            await super().run()
-        finally:
-            self._tasks.cancel()
+    def after_run(self) -> None:
+        """Cancel the timings that still run."""
+        self._tasks.cancel()
 
     async def _begin(self, request: Request) -> Operation:
         name = str(request.path_params["module"])

@@ -94,12 +94,9 @@ class ConnectionHistory(Controller):
         """Percent of clients, by group and node (`web/node1`), as the view with this ballot says."""
         self._ballot = NO_BALLOT
 
-    async def run(self) -> None:
-        """At the end, save the series for the next farmd."""
-        try:
-            await super().run()
-        finally:
-            self._file.try_write([self._connections.packed(), self._shares.packed()])
+    def after_run(self) -> None:
+        """Save the series for the next farmd."""
+        self._file.try_write([self._connections.packed(), self._shares.packed()])
 
     async def step(self) -> StepResult:
         """Note what heartbeats say."""

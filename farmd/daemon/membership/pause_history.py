@@ -58,13 +58,10 @@ class PauseHistory(Controller):
         self._days = self._written = self._file.read()
         self._written_s = time.monotonic()
 
-    async def run(self) -> None:
-        """Take steps until cancelled."""
-        try:
-            await super().run()
-        finally:
-            if self._days != self._written:
-                self._file.try_write(self._days)
+    def after_run(self) -> None:
+        """Save what the file lacks."""
+        if self._days != self._written:
+            self._file.try_write(self._days)
 
     async def step(self) -> StepResult:
         """Add what the engine has seen."""

@@ -116,14 +116,11 @@ class OcfAgents(Controller):
         """Why this standby could not take the module over; "" if nothing is known against it."""
         return next((one.values["cause"] for one in self.findings if one.values.get("standby") == self._me.name), "")
 
-    async def run(self) -> None:
-        """Take steps until cancelled."""
-        try:
-            await super().run()
-        finally:
-            self._duty = _Duty.NONE
-            if self._work is not None:
-                self._work.cancel()
+    def after_run(self) -> None:
+        """Cancel the call that is under way."""
+        self._duty = _Duty.NONE
+        if self._work is not None:
+            self._work.cancel()
 
     async def step(self) -> StepResult:
         """Follow the view, and say what the agents have found."""

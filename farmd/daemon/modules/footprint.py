@@ -88,12 +88,9 @@ class FootprintMonitor(Controller):
         self._due_s = 0.0
         self._polling = asyncio.Lock()
 
-    async def run(self) -> None:
-        """Take steps until cancelled."""
-        try:
-            await super().run()
-        finally:
-            self._written.stop()
+    def after_run(self) -> None:
+        """Stop watching for written files."""
+        self._written.stop()
 
     async def poll(self) -> float:
         """`errors` polls too."""

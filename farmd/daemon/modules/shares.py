@@ -100,12 +100,9 @@ class ModuleShares(Controller):
             self._emit_about(module.name, ModuleEventType.SHARE, "is healthy", cause=reason, serves=True)
         self._begun.add(module.name)
 
-    async def run(self) -> None:
-        """Take steps until cancelled."""
-        try:
-            await super().run()
-        finally:
-            self._tasks.cancel()
+    def after_run(self) -> None:
+        """Cancel the tasks that run beside the steps."""
+        self._tasks.cancel()
 
     async def step(self) -> StepResult:
         """Tell the engine what is wanted."""

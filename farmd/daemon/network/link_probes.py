@@ -111,12 +111,9 @@ class LinkProbes(Controller):
             believed = one.macs | macs if one.record.hears_peer else macs | one.macs
             one.macs = {host: believed[host] for host in one.hosts if host in believed}
 
-    async def run(self) -> None:
-        """Ask until cancelled."""
-        try:
-            await super().run()
-        finally:
-            self._open({})
+    def after_run(self) -> None:
+        """Close the sockets."""
+        self._open({})
 
     async def step(self) -> StepResult:
         """Read the answers to the last questions, and ask again."""

@@ -43,12 +43,9 @@ class OwnerRoutes(Controller):
         self._leased_s = time.monotonic()
         self._rests_until_s = -math.inf
 
-    async def run(self) -> None:
-        """Take steps until cancelled. The routes stay."""
-        try:
-            await super().run()
-        finally:
-            self._changes.close()
+    def after_run(self) -> None:
+        """Stop listening to the kernel. The routes stay."""
+        self._changes.close()
 
     async def step(self) -> StepResult:
         """Follow the view, and the kernel's news."""

@@ -160,16 +160,22 @@ class Controller:
         return UNTIL_WOKEN if self.every_s is None else to_next(self.every_s)
 
     async def run(self) -> None:
-        """Take steps until cancelled. To open and close something around them, wrap `super().run()`.
+        """Take steps until cancelled. To open something around them, wrap `super().run()`.
 
         Processes that a controller starts may outlive farmd; it finds them again at the next start.
         """
-        if self.first_s:
-            await asyncio.sleep(self.first_s)
-        while True:
-            self._woken.clear()
-            pause_s = await self.poll()
-            await is_set_within(self._woken, None if pause_s == UNTIL_WOKEN else pause_s)
+        try:
+            if self.first_s:
+                await asyncio.sleep(self.first_s)
+            while True:
+                self._woken.clear()
+                pause_s = await self.poll()
+                await is_set_within(self._woken, None if pause_s == UNTIL_WOKEN else pause_s)
+        finally:
+            self.after_run()
+
+    def after_run(self) -> None:
+        """Close or save what the steps have left. After a failure, `run` is called again."""
 
 
 async def keep_running(controller: Controller, emit: EmitEvent) -> None:
