@@ -4,12 +4,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
@@ -75,7 +74,7 @@ class Scheduler(Controller):
             ApiRoute("/v1/planned/{command}", "Operation", self._forget, "DELETE", control),
         )
         self._me = config.me.name
-        self._file = StateFile[list[ScheduledCommand]](config.state_dir / "planned.json", [], _decode, _encode)
+        self._file = StateFile.of_type(list[ScheduledCommand], config.state_dir / "planned.json", [])
         self._nodes = nodes
         self._accounts = accounts
         self._commands = self._file.read()
@@ -147,14 +146,6 @@ class Scheduler(Controller):
             self._commands = commands
         self.wake()
         return was_planned
-
-
-def _decode(text: str) -> list[ScheduledCommand]:
-    return [ScheduledCommand(**one) for one in json.loads(text)]
-
-
-def _encode(commands: list[ScheduledCommand]) -> str:
-    return json.dumps([asdict(one) for one in commands])
 
 
 def _is_call(call: Any) -> bool:

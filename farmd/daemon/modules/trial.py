@@ -92,7 +92,7 @@ class StandbyTrial(Controller):
         self._stamps = StampReader(config, ControlGroup(f"{supervisor.identity}-checks/stamps"))
         unit = f"farm-trial@{config.name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
-        self._file = StateFile(folder / "trials.json", TrialRecord(), _decode, _encode)
+        self._file = StateFile.of_type(TrialRecord, folder / "trials.json", TrialRecord())
         self._record = self._file.read()
         self._is_running = self._goes_on() or (folder / TRIAL_RESULT).exists()
         self._is_asked = False
@@ -296,11 +296,3 @@ def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float) 
         text = f"could not be tried on its standby: {found.doubt}. In the drill, {found.said}"
         return record.missed(now_s, text, is_failure=False)
     return record.missed(now_s, f"did not work on a clone of its standby's replica: {found.said}", is_failure=True)
-
-
-def _decode(text: str) -> TrialRecord:
-    return from_json(TrialRecord, json.loads(text))
-
-
-def _encode(record: TrialRecord) -> str:
-    return json.dumps(to_json(record))

@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from farmd.base.files.durable import replace_file
 from farmd.base.files.writer import PatientWriter
+from farmd.base.net.codec import from_json, to_json
 
 T = TypeVar("T")
 
@@ -30,6 +31,13 @@ class StateFile(Generic[T]):
         self.path = path
         self._default, self._decode, self._encode = default, decode, encode
         self._writing, self._disk = asyncio.Lock(), PatientWriter()
+
+    @classmethod
+    def of_type(cls, hint: type[T], path: Path, default: T) -> StateFile[T]:
+        """Return a file whose JSON follows from the type of its value: see `farmd.base.net.codec`."""
+        return cls(
+            path, default, lambda text: from_json(hint, json.loads(text)), lambda new: json.dumps(to_json(new, hint))
+        )
 
     def read(self) -> T:
         """The value; the default if the file is missing or damaged."""
