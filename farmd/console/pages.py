@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -224,7 +223,7 @@ async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
 
 
 async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
-    """`asked` with the shares before and after, if farmd can predict them. Release 80bd2e1d cannot."""
+    """`asked` with the shares before and after, if farmd can predict them."""
     if asked.preview is not None:
         with suppress(FarmError):
             return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
@@ -292,14 +291,8 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
 
 async def _of_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
     """What each server that answers says at `/v1/WHAT`; this one first. Raises FarmError if this one does not."""
-    answers = {seen.asked: (await visit.get(f"/v1/{what}")).data}
-
-    async def ask(node: str) -> None:
-        with suppress(FarmError):
-            answers[node] = (await visit.get(f"{seen.api(node)}/{what}", within_s=_OTHERS_S)).data
-
-    await asyncio.gather(*(ask(name) for name in seen.others))
-    return answers
+    own = (await visit.get(f"/v1/{what}")).data
+    return {seen.asked: own} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
 
 
 async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:

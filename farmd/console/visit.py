@@ -7,7 +7,7 @@ import asyncio
 import json
 import re
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
@@ -71,6 +71,17 @@ class Visit:
     async def get(self, path: str, *, within_s: float | None = None) -> Answer[Any]:
         """What farmd answers to `/v1/...`. Raises FarmError."""
         return await ask(self._farmd, "GET", path, session=self._session, within_s=within_s)
+
+    async def get_of_nodes(self, seen: Seen, nodes: Iterable[str], path: str, within_s: float) -> dict[str, Any]:
+        """Ask `nodes` for `/v1/PATH`, all at once. Returns the data of those that answer, by node."""
+        answers = {}
+
+        async def ask_node(node: str) -> None:
+            with suppress(FarmError):
+                answers[node] = (await self.get(f"{seen.api(node)}/{path}", within_s=within_s)).data
+
+        await asyncio.gather(*map(ask_node, nodes))
+        return answers
 
     async def ticket(self, client: str) -> str:
         """A text that signs this person in at another server's console, from the same address. Raises FarmError."""
@@ -216,33 +227,20 @@ class ClusterPoller:
         query = urlencode({"seconds": seconds} | ({} if service is None else {"service": service}))
         at_s, history = self._histories.get(query) or (-inf, ClusterHistory())
         now_s = time.monotonic()
-
-        async def ask_node(name: str) -> None:
-            with suppress(FarmError):
-                answer = await visit.get(f"{seen.api(name)}/traffic/history?{query}", within_s=_OTHERS_S)
-                history.note(name, answer.data, now_s)
-
         if now_s - at_s >= STEPS_S[0]:
             self._histories[query] = (now_s, history)
-            await asyncio.gather(*(ask_node(name) for name, one in seen.health.statuses.items() if "traffic" in one))
+            measuring = [node for node, status in seen.health.statuses.items() if "traffic" in status]
+            answers = await visit.get_of_nodes(seen, measuring, f"traffic/history?{query}", _OTHERS_S)
+            for node, data in answers.items():
+                history.note(node, data, now_s)
         return history
 
 
 async def with_old_events(seen: Seen, visit: Visit) -> Seen:
     """With the last thousand events of each server that answers, for somebody who searches."""
-    events = dict(seen.events)
-
-    async def ask(name: str) -> None:
-        with suppress(FarmError):
-            answer = await visit.get(
-                f"{seen.api(name)}/events?after=-{_SEARCHED}&limit={_SEARCHED}", within_s=_SEARCH_S
-            )
-            events[name] = answer.data["events"]
-
-    async with asyncio.TaskGroup() as tasks:
-        for name in seen.events:
-            tasks.create_task(ask(name))
-    return replace(seen, events=events)
+    answers = await visit.get_of_nodes(seen, seen.events, f"events?after=-{_SEARCHED}&limit={_SEARCHED}", _SEARCH_S)
+    old = {node: data["events"] for node, data in answers.items()}
+    return replace(seen, events={**seen.events, **old})
 
 
 async def _poll(visit: Visit) -> Seen:
