@@ -23,11 +23,6 @@ from farmd.findings.catalogue.doctor import (
 from farmd.host.vips.setup import QUIET
 
 
-def delivery() -> Diagnosis:
-    """What is not examined here, and why."""
-    return ok("delivery", "external: a load balancer or router chooses the node, so there is no filter to check")
-
-
 def fence(is_in_place: bool, running: bool) -> Diagnosis:
     """A node with a database needs the kernel's fence."""
     if is_in_place:

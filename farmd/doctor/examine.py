@@ -4,9 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Profile, ServerConfig
@@ -41,8 +39,6 @@ from farmd.host.net.addresses import places
 from farmd.host.vips import unfiltered
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
-
-_T = TypeVar("_T")
 
 PINS = Path("/sys/fs/bpf/farmd")
 """Where farmd pins its filter unless farm.toml says otherwise."""
@@ -122,52 +118,55 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
         return
     links, failures = _interfaces(config)
     yield from failures
-    for each in links:
-        yield from _guarded("flooding", partial(_flooding, config, each, seconds))
-
-
-def _flooding(config: FarmConfig, link_: InterfaceFacts, seconds: float) -> Iterator[Diagnosis]:
-    return flood.diagnose(config, link_.name, flood_wire.run(config, link_, seconds))
+    for interface in links:
+        try:
+            yield from flood.diagnose(config, interface.name, flood_wire.run(config, interface, seconds))
+        except FarmError as error:
+            yield of_error("flooding", error)
 
 
 def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs."""
     links, failures = _interfaces(config)
     yield from failures
-    yield from _guarded("link", lambda: [of_error("link", one) for one in unfiltered.unfiltered(config).values()])
+    yield from _guarded("link", lambda: [of_error("link", error) for error in unfiltered.unfiltered(config).values()])
+    versions = {vip.version for vip in config.vips}
     attached = False
-    for each in links:
-        facts, failures = _try("link", partial(ask_link.ask, each, config.pin_dir))
-        yield from failures
-        if facts is not None:
-            attached = attached or facts.ours is not None
-            ipv4 = any(vip.version == 4 for vip in config.vips)
-            yield from link.diagnose(facts, config.attach_mode, config.virtual_mac, ipv4, config.delivery)
-            if any(vip.version == 6 for vip in config.vips):
-                yield link.link_local(facts)
+    for interface in links:
+        try:
+            facts = ask_link.ask(interface, config.pin_dir)
+        except FarmError as error:
+            yield of_error("link", error)
+            continue
+        attached |= facts.ours is not None
+        yield from link.diagnose(facts, config.attach_mode, config.virtual_mac, 4 in versions, config.delivery)
+        if 6 in versions:
+            yield link.link_local(facts)
     yield from _guarded("vip-place", lambda: _vips(config, links, attached))
     yield from _guarded("nat", lambda: [farm.nat(conntrack.ipvs_untracked())])
 
 
 def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
     """Interfaces and VIPs where nothing is filtered."""
-    yield behind_balancer.delivery()
+    yield ok("delivery", "external: a load balancer or router chooses the node, so there is no filter to check")
     links, failures = _interfaces(config)
     yield from failures
     running = ask_farm.running(config)
     on_host = running and any(vip.version == 4 for vip in config.host_vips)  # farmd sets ARP up when it starts.
-    for each in links:
-        facts, failures = _try("link", partial(ask_link.ask, each, config.pin_dir))
-        yield from failures
-        if facts is not None:
-            yield from behind_balancer.link(facts, on_host)
+    for interface in links:
+        try:
+            yield from behind_balancer.link(ask_link.ask(interface, config.pin_dir), on_host)
+        except FarmError as error:
+            yield of_error("link", error)
     if config.has_database:
         yield behind_balancer.fence(lone_fence.acts(config.pin_dir), running)
-    holders, failures = _try("vip-place", places)
-    yield from failures
-    for vip in config.vips if holders is not None else ():
-        facts_of_vip = VipFacts(vip, (holders or {}).get(vip, ()), ())
-        yield behind_balancer.vip(facts_of_vip, vip in config.host_vips, running)
+    try:
+        holders = places()
+    except FarmError as error:
+        yield of_error("vip-place", error)
+        return
+    for vip in config.vips:
+        yield behind_balancer.vip(VipFacts(vip, holders.get(vip, ()), ()), vip in config.host_vips, running)
 
 
 def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Diagnosis]:
@@ -184,15 +183,10 @@ def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:
     """The filter's interfaces."""
-    links, failures = _try("link", lambda: interfaces.facts(interfaces.for_clients(config)))
-    return links or (), failures
-
-
-def _try(check: str, question: Callable[[], _T]) -> tuple[_T | None, list[Diagnosis]]:
     try:
-        return question(), []
+        return interfaces.facts(interfaces.for_clients(config)), []
     except FarmError as error:
-        return None, [of_error(check, error)]
+        return (), [of_error("link", error)]
 
 
 def _guarded(check: str, findings: Callable[[], Iterable[Diagnosis]]) -> Iterator[Diagnosis]:

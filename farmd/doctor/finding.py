@@ -6,13 +6,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError
 from farmd.findings import finding as catalogue
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ProblemData
+from farmd.model.answers import ProblemData
 
 
 class Level(StrEnum):

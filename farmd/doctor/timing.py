@@ -4,34 +4,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 
-from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
-from farmd.client import Client
 from farmd.config.farm.values import TIMINGS, ClusterConfig, Timing
+from farmd.doctor.ask_farm import cluster_verdict
 from farmd.doctor.finding import Diagnosis, found, ok
 from farmd.findings.catalogue.timing import PAUSE_OUTLASTS_TIMING
 from farmd.model.answers import TimingData
 
-_API_TIMEOUT_S = 2.0
 _ENOUGH_S = 86400
 _UNITS = (("days", 86400), ("hours", 3600), ("minutes", 60))
 
 
 def ask(config: ClusterConfig) -> dict[str, TimingData | None]:
     """Each member's record; None if it does not answer."""
-
-    def record(name: str) -> TimingData | None:
-        client = Client(config.api_socket, _API_TIMEOUT_S, None if name == config.me.name else name)
-        try:
-            return next(iter(client.status().data.get("timing", ())), None)
-        except FarmError:
-            return None
-
-    names = [member.name for member in config.members]
-    with ThreadPoolExecutor(len(names)) as pool:
-        return dict(zip(names, pool.map(record, names), strict=True))
+    statuses = cluster_verdict(config.api_socket).statuses
+    records = {node: record for node, status in statuses.items() for record in status.get("timing", ())}
+    return {member.name: records.get(member.name) for member in config.members}
 
 
 def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
