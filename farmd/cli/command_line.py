@@ -80,10 +80,13 @@ def _listing(path: str) -> dict[str, Any]:
 def _needed(arguments: Sequence[str] | None) -> list[str]:
     """The commands that Typer must know to read `arguments`. Each one costs an import."""
     paths = [*COMMANDS, *ALIASES]
-    wanted = "help" if arguments is None else path_in(plain_words(arguments))
-    if wanted == "help":
+    if arguments is None:
         return paths
-    return [path for path in paths if wanted in (path, path.split()[0])]
+    words = plain_words(arguments)
+    wanted = {path_in(words)}
+    if wanted == {"help"}:
+        wanted.add(path_in(" ".join(words[1:]).lower().split()))
+    return [path for path in paths if wanted & {path, path.split()[0]}]
 
 
 def _help_if_alone(context: typer.Context) -> None:

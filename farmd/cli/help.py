@@ -15,6 +15,7 @@ from farmd import __version__
 from farmd.base.errors import DaemonUnreachable, NotPermitted
 from farmd.base.manual import linked_topic, manual, title_of, topics
 from farmd.base.phrases import paragraph
+from farmd.cli.command_table import ALIASES, COMMANDS
 from farmd.cli.errors import exit_code_table
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue import kinds_by_code
@@ -53,7 +54,7 @@ def help(  # noqa: A001 - the command's name
         wanted = dict.fromkeys([asked.replace(" ", "-"), *(kind.runbook for kind in kinds)])
         parts += [_rendered(session, pages[one], pages) for one in wanted if one in pages]
     if not any(parts):
-        commands = getattr(root.command, "commands", {})
+        commands = [path.split()[0] for path in (*COMMANDS, *ALIASES)]
         near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
         raise NO_SUCH_TOPIC.error(topic=asked, guesses=" or ".join(f"`farmctl help {one}`" for one in near))
     text = "\n\n".join(filter(None, parts))
