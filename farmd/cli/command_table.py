@@ -192,7 +192,7 @@ ALIASES = {
     "diff": Alias("apply --dry-run"),
     "story": Alias("why", "report.why"),
     "sync status": Alias("status --verbose", "sync"),
-    "sync history": Alias("history", "sync"),
+    "sync history": Alias("history", "cluster.history:releases"),
     "sync rollback": Alias("rollback release", "sync"),
     "module undo": Alias("rollback", "module.authoring"),
     "module status": Alias("status", "report.status:modules"),

@@ -66,26 +66,19 @@ def keygen(
 def write_new(path: Path, data: bytes) -> None:
     """Create `path` with mode 0600 and write `data`. If the write fails, remove the file. Raises FarmError."""
     try:
-        _write_new(path, data)
+        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _KEY_MODE)
+        with contextlib.ExitStack() as unfinished, os.fdopen(file, "wb") as stream:
+            unfinished.callback(path.unlink, missing_ok=True)
+            stream.write(data)
+            stream.flush()
+            os.fsync(file)
+            unfinished.pop_all()
     except FileExistsError as error:
         raise FILE_EXISTS.error(path=path) from error
     except PermissionError as error:
         raise FILE_NEEDS_ROOT.error(path=path) from error
     except OSError as error:
         raise NEW_FILE_UNWRITABLE.error(path=path, cause=reason(error)) from error
-
-
-def _write_new(path: Path, data: bytes) -> None:
-    file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _KEY_MODE)
-    try:
-        with os.fdopen(file, "wb") as stream:
-            stream.write(data)
-            stream.flush()
-            os.fsync(stream.fileno())
-    except BaseException:
-        with contextlib.suppress(OSError):
-            path.unlink()
-        raise
 
 
 def _summary(config: FarmConfig) -> str:

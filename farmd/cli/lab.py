@@ -14,9 +14,9 @@ import typer
 from farmd.base.errors import FarmError
 from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
-from farmd.config.farm.values import AttachMode, Delivery, Profile
+from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
-from farmd.lab.plan import DEFAULT_DEBIAN, NetworkManager, Routing
+from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
 from farmd.model.nodes import Power
 
 if TYPE_CHECKING:
@@ -102,9 +102,7 @@ def up(
     Nodes with farmd and nginx, clients, a switch between them. Commands that reach other nodes need --console: `apply`,
     `rollback`, `node remove`, and all with `--node`.
     """
-    from farmd.config.farm.values import TIMINGS
     from farmd.lab.lab import Lab
-    from farmd.lab.plan import LabPlan
 
     if timing not in TIMINGS:
         raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
@@ -179,7 +177,6 @@ def _install(lab: Lab, files: Sequence[Path]) -> None:
 def down(session: Session, name: NameOption = "lab") -> None:
     """Remove the lab with its hosts, processes and files. Safe to repeat."""
     from farmd.lab.lab import Lab
-    from farmd.lab.plan import LabPlan
 
     try:
         lab = Lab.open(name)

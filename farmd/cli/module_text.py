@@ -1,19 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tables of modules and of their checks."""
+"""The tables of modules, of their checks, and of shared paths."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
+from farmd.base.phrases import counted
 from farmd.base.terminal import printable
 from farmd.cli.output import Style, age, table
 from farmd.operations.module_condition import fault_of, state_word
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
+    from farmd.model.sync import SharedPathData
 
 _COLOURS = {"Ready": "green", "Transient": "yellow", "NotReady": "red", "up": "green", "init": "yellow", "down": "red"}
+_PATH_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
+    ("behind", "empty", "unmounted", "not-reloaded"), "red"
+)
 
 
 def modules_table(
@@ -39,3 +44,20 @@ def checks_table(module: ModuleData, style: Style) -> str:
     if rows:
         lines += ["", table(("RESOURCE", "STATE", "SEEN"), rows, style=style, colours=_COLOURS)]
     return "\n".join(lines)
+
+
+def shared_paths_table(
+    copies: Sequence[tuple[str, SharedPathData]], style: Style, is_wanted: Callable[[str, str], bool] = lambda *_: True
+) -> str:
+    """One line for each (node, its copy of a shared path). `is_wanted` chooses them by node and path."""
+    rows = []
+    for node, path in copies:
+        # A node that has just come back has not yet heard of newer versions.
+        is_behind = any(other["path"] == path["path"] and other["version"] > path["version"] for _, other in copies)
+        state = "behind" if is_behind and path["state"] == "current" else path["state"]
+        changed = f"{counted(path['change_count'], 'change')} not published" if path["change_count"] else ""
+        trouble = ": ".join(filter(None, (changed, path["cause"] if changed or state != "current" else "")))
+        if is_wanted(node, path["path"]):
+            rows.append((printable(path["path"]), node, str(path["version"] or ""), state, printable(trouble)))
+    head = ("PATH", "NODE", "VERSION", "STATE", "TROUBLE")
+    return table(head, sorted(rows), right=["VERSION"], style=style, colours=_PATH_COLOURS) if rows else ""

@@ -9,10 +9,11 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from farmd.base.envelope import envelope as envelope  # Verbs say things in the form of the API's answers, too.
@@ -41,38 +42,27 @@ class ReaderGone(Exception):
     """The program that read our stdout has closed it. Not an OSError, so that no `except OSError` catches it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Piece:
-    """A line that `captured` has captured. It belongs on stdout if `is_data`, else on stderr."""
+HeldLines = list[Callable[[], None]]
+"""Lines that were held back. Each call prints one, to the stream that it was meant for."""
 
-    text: str
-    is_data: bool
-
-
-_captured: ContextVar[list[Piece] | None] = ContextVar("captured", default=None)
+_captured: ContextVar[HeldLines | None] = ContextVar("captured", default=None)
 
 
 @contextlib.contextmanager
-def captured() -> Iterator[list[Piece]]:
+def captured() -> Iterator[HeldLines]:
     """Capture what this thread passes to `say` and `note`, instead of printing it."""
-    pieces: list[Piece] = []
-    token = _captured.set(pieces)
+    held: HeldLines = []
+    token = _captured.set(held)
     try:
-        yield pieces
+        yield held
     finally:
         _captured.reset(token)
-
-
-def replay(pieces: Sequence[Piece]) -> None:
-    """Print the lines that `captured` has captured."""
-    for piece in pieces:
-        (say if piece.is_data else note)(piece.text)
 
 
 def say(text: str) -> None:
     """Print a line of data to stdout. Raises ReaderGone if the pipe is closed."""
     if (keep := _captured.get()) is not None:
-        keep.append(Piece(text, is_data=True))
+        keep.append(partial(say, text))
         return
     try:
         print(text, flush=True)
@@ -83,7 +73,7 @@ def say(text: str) -> None:
 def note(text: str) -> None:
     """Print a remark for people to stderr."""
     if (keep := _captured.get()) is not None:
-        keep.append(Piece(text, is_data=False))
+        keep.append(partial(note, text))
         return
     print(text, file=sys.stderr, flush=True)
 

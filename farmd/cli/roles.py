@@ -15,7 +15,7 @@ from farmd.cli.module import commands as modules
 from farmd.cli.options import AcceptOption, EmptyOption, YesOption
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.usage import FORCE_NEEDS_STANDALONE, PROMOTION_IS_LOCAL
-from farmd.operations.pairs import primary_of
+from farmd.operations.switchover import primary_of
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="A module, or a standalone mirror")]
 

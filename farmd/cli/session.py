@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.cli.output import Piece, Style, captured, envelope, note, replay, say, say_json, wants_colour, warn
+from farmd.cli.output import HeldLines, Style, captured, envelope, note, say, say_json, wants_colour, warn
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, run, wait_until
 
@@ -164,20 +164,21 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
 
         raise NO_NODES_TO_ASK.error()
 
-    def on_member(name: str) -> tuple[list[Piece], FarmError | None]:
-        with captured() as pieces:
+    def on_member(name: str) -> tuple[HeldLines, FarmError | None]:
+        with captured() as held:
             try:
                 verb(session.on(name))
             except FarmError as error:
-                return pieces, error
-            return pieces, None
+                return held, error
+            return held, None
 
     first: FarmError | None = None
     lacking = 0
     with ThreadPoolExecutor(len(names)) as workers:
-        for name, (pieces, error) in zip(names, workers.map(on_member, names), strict=True):
+        for name, (held, error) in zip(names, workers.map(on_member, names), strict=True):
             note(session.style(f"-- {name}", "bold"))
-            replay(pieces)
+            for print_line in held:
+                print_line()
             if isinstance(error, NotFound) and _lacks_module(error):
                 lacking += 1
                 if lacking < len(names):

@@ -10,12 +10,9 @@ from typing import Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError
-from farmd.base.phrases import counted
-from farmd.base.terminal import printable
-from farmd.cli.output import local_clock, table
+from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
 from farmd.model.rolling import ReleaseOrder
-from farmd.model.sync import SharedPathData
 from farmd.operations import sync as operation
 from farmd.operations.attach import in_turn_if_needed
 
@@ -32,9 +29,6 @@ LossOption = Annotated[
     ),
 ]
 NoteOption = Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="A note for the history")]
-_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
-    ("behind", "empty", "unmounted", "not-reloaded", "unknown"), "red"
-)
 
 
 def _named(paths: list[str] | None) -> list[str]:
@@ -71,52 +65,17 @@ def publish(
 def status(session: Session) -> None:
     """Show each node's version of each shared path, and what was changed there."""
     here = session.client().sync()
-    names = [one["name"] for one in session.client().status().data["members"] if one["role"] == "node"]
+    names = [member["name"] for member in session.client().status().data["members"] if member["role"] == "node"]
     nodes: dict[str, Any] = {}
-    rows = []
+    unasked = []
     for name in names:
         try:
             nodes[name] = (here if name == here.node else session.on(name).client().sync()).data
         except FarmError as error:
-            rows.append(("", name, "", "unknown", error.cause))
-    paths = [(name, one) for name, data in nodes.items() for one in data["paths"]]
-    for name, one in paths:
-        # A node that has just come back has not yet heard of newer versions.
-        is_behind = any(other["path"] == one["path"] and other["version"] > one["version"] for _, other in paths)
-        state = "behind" if is_behind and one["state"] == "current" else one["state"]
-        rows.append((one["path"], name, str(one["version"] or ""), state, _why(one)))
-    head = ("PATH", "NODE", "VERSION", "STATE", "")
-    text = table(
-        head, sorted(rows, key=lambda row: row[0] or "~"), right=["VERSION"], style=session.style, colours=_COLOURS
-    )
-    if not paths:
-        text = "No path is shared. `farmctl help sync-files` says how."
-    session.emit("SyncNodes", {"nodes": nodes}, text, node=here.node)
-
-
-def _why(one: SharedPathData) -> str:
-    changed = f"{counted(one['change_count'], 'change')} not published" if one["change_count"] else ""
-    cause = one["cause"] if changed or one["state"] != "current" else ""
-    return ": ".join(filter(None, (changed, cause)))
-
-
-@verb(any_node=True)
-def history(session: Session) -> None:
-    """List the versions that this node can go back to."""
-    answer = session.client().sync_history()
-    rows = [
-        (
-            str(one["number"]),
-            local_clock(one["at"], "%Y-%m-%d %H:%M:%S"),
-            one["node"],
-            one["by"],
-            ", ".join(f"{path} ({count})" for path, count in one["paths"].items()),
-            " ".join(["(rejected)"] * one.get("is_rejected", False) + printable(one["note"]).split()),
-        )
-        for one in answer.data["versions"]
-    ]
-    shown = table(("VERSION", "AT", "FROM", "BY", "CHANGES", "NOTE"), rows, right=["VERSION"])
-    session.show(answer, shown if rows else "Nothing is published yet. `farmctl sync` does that.")
+            unasked.append(f"?  {name} cannot be asked: {error.cause}")
+    copies = [(name, path) for name, data in nodes.items() for path in data["paths"]]
+    text = shared_paths_table(copies, session.style) or "No path is shared. `farmctl help sync-files` says how."
+    session.emit("SyncNodes", {"nodes": nodes}, "\n".join([text, *unasked]), node=here.node)
 
 
 @verb(any_node=True, one_node=True)

@@ -7,11 +7,12 @@ import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.errors import AnswerLost, DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.phrases import duration, listed
 from farmd.base.places import DEFAULT_CONFIG
+from farmd.client import Answer, Client
 from farmd.compat.sentences import is_confirmation
 from farmd.findings.catalogue.operations import (
     RELOAD_NOT_ACCEPTED,
@@ -27,9 +28,6 @@ from farmd.model.answers import ProblemData
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, slow_call, wait, warnings_of
-
-if TYPE_CHECKING:
-    from farmd.client import Answer, Client
 
 _CHECK_S = 60.0
 """The timeout for a change. It is long, because the servers check the files before any server takes them."""

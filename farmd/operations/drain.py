@@ -8,11 +8,11 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
 from farmd.base.phrases import counted, duration, listed
+from farmd.client import Client
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF, UNSERVED_AFTER_UNDO
 from farmd.findings.catalogue.operations import (
     DRAIN_ENDED,
@@ -31,9 +31,6 @@ from farmd.model.events import EventType
 from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
-
-if TYPE_CHECKING:
-    from farmd.client import Client
 
 AWAY = SILENT | {MemberState.JOINING}
 _POLL_S = 0.5

@@ -24,7 +24,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from shutil import copytree
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import from_json, to_json
@@ -49,6 +48,7 @@ from farmd.findings.catalogue.keepalived import (
     TAKE_OVER_REVISION_LATE,
     TAKE_OVER_UNSERVED,
 )
+from farmd.model.answers import ModuleData
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.directors import start_directors, stop_directors
@@ -56,9 +56,6 @@ from farmd.operations.module_change import is_managed, refuse_other_edits
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, wait
 from farmd.operations.vip_survey import Ports, VipAnswers, VipSurvey
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ModuleData
 
 _STOP = "systemctl disable --now keepalived"
 _START = "systemctl enable --now keepalived"

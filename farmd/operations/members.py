@@ -6,9 +6,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, Refused, TimedOut
+from farmd.client import Answer, Client
 from farmd.findings.catalogue.member_commands import LAST_NODE, WOULD_LOSE_QUORUM
 from farmd.findings.catalogue.operations import (
     KEYS_WOULD_MISS_NODES,
@@ -27,9 +28,6 @@ from farmd.operations.change import commit, not_in_force, patient_client, wait_f
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, wait_until
 from farmd.operations.undrain import give_up_lost
-
-if TYPE_CHECKING:
-    from farmd.client import Answer, Client
 
 _LEAVE_S = 60
 _EVERYWHERE_S = 60.0

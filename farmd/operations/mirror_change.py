@@ -8,7 +8,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.config.module import store
@@ -22,6 +21,7 @@ from farmd.findings.catalogue.mirror_changes import (
 )
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MIRROR_CHANGE_TIMED_OUT, MODULE_FILE_LATE
+from farmd.model.mirror_change import MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
@@ -29,9 +29,6 @@ from farmd.operations.module_change import is_managed, module_done, refuse_other
 from farmd.operations.module_condition import condition, require_started
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, wait, wait_until
-
-if TYPE_CHECKING:
-    from farmd.model.mirror_change import MirrorChangePlan
 
 _PLAN_S = 30.0
 _RELOAD_S = _STOP_S = _START_S = 60.0

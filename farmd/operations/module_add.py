@@ -15,7 +15,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import Refused
 from farmd.base.terminal import printable
@@ -31,7 +30,9 @@ from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
+from farmd.findings.finding import Finding
 from farmd.model import forecast
+from farmd.model.answers import ModuleData, PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.model.rules import Affinity, ServicePorts, may_be_site
 from farmd.operations.change import patient_client
@@ -44,10 +45,6 @@ from farmd.operations.module_change import (
 )
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, warnings_of
-
-if TYPE_CHECKING:
-    from farmd.findings.finding import Finding
-    from farmd.model.answers import ModuleData, PlanData
 
 _PLAN_S = 30.0
 """The timeout for a plan. On a busy server, farmd needs long to find a service's data."""

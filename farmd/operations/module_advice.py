@@ -4,13 +4,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ModuleData
+from farmd.model.answers import ModuleData
 
 
 def advice_after_removal(

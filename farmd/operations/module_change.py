@@ -6,21 +6,18 @@ from __future__ import annotations
 import time
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, file_of
+from farmd.client import Client
 from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
 from farmd.findings.finding import parts_of, reworded
+from farmd.model.answers import MemberData, ModuleData
 from farmd.model.nodes import Role
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, require_started
 from farmd.operations.progress import Progress, Steps, wait
-
-if TYPE_CHECKING:
-    from farmd.client import Client
-    from farmd.model.answers import MemberData, ModuleData
 
 _RETURN_S = 20.0
 _PRIMARY_S = 60.0

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.errors import FarmError
+from farmd.client import Client
 from farmd.config.module import store
 from farmd.config.module.store import earlier
 from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
+from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
@@ -27,10 +29,6 @@ from farmd.operations.module_change import (
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, wait
 from farmd.revisions.change_lock import has_majority
-
-if TYPE_CHECKING:
-    from farmd.client import Client
-    from farmd.model.answers import MemberData
 
 _STOP_S = 60.0
 

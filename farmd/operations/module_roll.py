@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING
 
 from farmd.base.errors import NotFound
 from farmd.base.phrases import listed
@@ -14,14 +13,12 @@ from farmd.base.terminal import printable
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
 from farmd.findings.finding import reworded
+from farmd.model.answers import ModuleData
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import Progress, Steps, done, wait
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ModuleData
 
 
 def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from farmd.base.envelope import envelope
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, TimedOut
 
 if TYPE_CHECKING:
@@ -62,8 +63,6 @@ Steps = Generator[Progress, None, T]
 
 def done(text: str, node: str = "") -> Progress:
     """The last step of an operation that has nothing to report but its success."""
-    from farmd.base.envelope import envelope
-
     answer = envelope("Operation", {"accepted": True, "text": text}, node=node)
     return Progress("done", text, node, outcome="done", kind="result", answer=answer)
 

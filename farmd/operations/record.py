@@ -13,12 +13,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
+from farmd.model.answers import StepData
 from farmd.operations.progress import Progress
-
-if TYPE_CHECKING:
-    from farmd.model.answers import StepData
 
 INTERRUPTED = "interrupted"
 """The last step of an operation that was cancelled."""

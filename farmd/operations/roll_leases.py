@@ -7,19 +7,17 @@ import secrets
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from farmd.base.errors import FarmError, NotFound, PeerError
+from farmd.client import Answer, Client
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
+from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, Role
 from farmd.model.rolling import ROLL_LEASE_S, RollData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import in_thread, is_restarting, retry
-
-if TYPE_CHECKING:
-    from farmd.client import Answer, Client
-    from farmd.model.answers import FarmStatus
 
 T = TypeVar("T")
 

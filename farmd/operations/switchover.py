@@ -3,9 +3,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from farmd.base.errors import FarmError
+from farmd.client import Client
 from farmd.findings.catalogue.operations import (
     SWITCHOVER_CAME_BACK,
     SWITCHOVER_DID_NOT_START,
@@ -13,12 +12,21 @@ from farmd.findings.catalogue.operations import (
     SWITCHOVER_NOT_HEALTHY,
     SWITCHOVER_NOT_LEFT,
 )
+from farmd.model.answers import ModuleData
+from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import wait_until
 
-if TYPE_CHECKING:
-    from farmd.client import Client
-    from farmd.model.answers import ModuleData
+
+def primary_of(cluster: Clients, module: str) -> str:
+    """The other node that runs a mirror module now; "" if none says so."""
+    status = cluster.client().status().data
+    pair = status.get("pairs", {}).get(module, ())
+    for node, said in cluster.client().other_statuses(status).items():
+        modules = said.get("modules", ()) if node in pair and not isinstance(said, str) else ()
+        if any(data["name"] == module and data["state"] in ("PRIM", "ALONE") for data in modules):
+            return node
+    return ""
 
 
 def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:

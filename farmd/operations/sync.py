@@ -7,17 +7,15 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.envelope import envelope
 from farmd.base.errors import error_from
 from farmd.base.phrases import counted, in_bytes, listed
 from farmd.findings.catalogue.sync import SYNC_AGENT_STARTING
+from farmd.model.sync import SyncStep
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry
-
-if TYPE_CHECKING:
-    from farmd.model.sync import SyncStep
 
 _RESTART_S = 30.0
 """The job goes on while farmd restarts."""

@@ -7,7 +7,7 @@ import base64
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from farmd.base.errors import (
     DaemonUnreachable,
@@ -17,6 +17,7 @@ from farmd.base.errors import (
     reason,
 )
 from farmd.base.phrases import listed
+from farmd.client import Client
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.operations import (
     NODE_UPGRADE_FAILED,
@@ -32,9 +33,6 @@ from farmd.install.layout import Kind
 from farmd.model.nodes import SILENT
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, retry, wait
-
-if TYPE_CHECKING:
-    from farmd.client import Client
 
 _PIECE = 512 << 10
 _SERVER_S = 600.0

@@ -5,10 +5,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from farmd.model.answers import TrafficHistoryData
+from farmd.model.answers import TrafficHistoryData
 
 ALL_SERVICES = ""
 """The name under which a history has the sum of all services."""

@@ -6,15 +6,12 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from farmd.model.answers import ServiceTrafficData
 from farmd.model.statuses import StatusCounts
 from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
 from farmd.traffic.history import TrafficPoint, TrafficRecorder
 from farmd.traffic.log_watch import LogWatch
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ServiceTrafficData
 
 RECENT_READINGS = 10
 """With one reading a second, figures are means of ten seconds."""

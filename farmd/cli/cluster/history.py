@@ -7,8 +7,8 @@ import re
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Annotated, Any
+from dataclasses import asdict
+from typing import Annotated, Any
 
 import typer
 
@@ -19,7 +19,8 @@ from farmd.cli import sync
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.options import YesOption, agree
 from farmd.cli.output import local_clock, note, table, warn
-from farmd.cli.session import Session, verb
+from farmd.cli.session import Session, amended, verb
+from farmd.client import Answer
 from farmd.findings.catalogue import revisions as found
 from farmd.model.sync import SyncHistory
 from farmd.operations import change
@@ -32,9 +33,6 @@ from farmd.revisions.history import (
     undone_with,
     version_before,
 )
-
-if TYPE_CHECKING:
-    from farmd.client import Answer
 
 _NAME = re.compile(r"(?:config|release)(?:-[0-9]{1,9})?|[0-9]{1,9}")
 _HEAD = ("CHANGE", "AT", "BY", "WHAT")
@@ -55,8 +53,16 @@ def history(
     if name is not None:
         entries = [_find(entries, name)]
     changes = [{"name": entry.name, **asdict(entry)} for entry in entries]
-    answer = replace(answer, raw={**answer.raw, "data": answer.data | {"changes": changes}})
+    answer = amended(answer, changes=changes)
     session.show(answer, _table(entries) if entries else "nobody has applied a change yet")
+
+
+@verb(any_node=True)
+def releases(session: Session) -> None:
+    """List the versions of shared paths that this node can go back to."""
+    answer = session.client().sync_history()
+    entries = entries_of([], answer.data)
+    session.show(answer, _table(entries) if entries else "Nothing is published yet. `farmctl sync` does that.")
 
 
 @verb(any_node=True)
@@ -172,18 +178,18 @@ def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, A
     """Return farmd's list of revisions, and all changes."""
     client = session.client()
     answer = client.revisions()
-    releases, certbots = SyncHistory(versions=[]), []
+    published, certbots = SyncHistory(versions=[]), []
     try:
         if paths := client.sync().data["paths"]:
             certbots = [path["path"] for path in paths if path["is_certbots"]]
-            releases = client.sync_history().data
+            published = client.sync_history().data
     except NotFound:
         pass  # This farmd has no shared paths.
     except FarmError as error:
         if needs_releases:
             raise
         warn([f"releases are left out: {error.cause}"])
-    return answer, entries_of(answer.data["revisions"], releases, certbots)
+    return answer, entries_of(answer.data["revisions"], published, certbots)
 
 
 def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:

@@ -9,6 +9,7 @@ from typing import Any
 
 from farmd.base.phrases import counted, duration, in_bytes, listed
 from farmd.config.mirror.reader import MirrorConfig
+from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
 from farmd.operations.module_condition import state_word
 
 _WIDTH = 24
@@ -51,8 +52,6 @@ def link_warnings(data: dict[str, Any]) -> list[str]:
     """A warning if links lead out of the mirror, to data that the other node lacks."""
     if not data.get("outside"):
         return []
-    from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
-
     return [str(LINK_LEAVES_MIRROR(mirror=data["name"], folders=data["outside"]))]
 
 

@@ -4,12 +4,11 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from farmd.base.errors import FarmError, NotFound
-from farmd.cli.module.install import PROMOTION_S
 from farmd.cli.options import (
     AcceptOption,
     CheckTimeoutOption,
@@ -23,22 +22,21 @@ from farmd.cli.options import (
 )
 from farmd.cli.output import note
 from farmd.cli.session import ALL, Session, verb
+from farmd.client import Client
 from farmd.config.module.values import BootPolicy
 from farmd.findings.catalogue.operations import MODULE_TIMED_OUT, MODULE_TIMED_OUT_WITH_REMEDY
 from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
+from farmd.model.answers import ModuleData
 from farmd.model.rolling import DRAIN_S, START_S
 from farmd.operations.module_condition import condition, require_started, start_failure, state_word
 from farmd.operations.module_roll import restart_in_turn, run_in_turn
-from farmd.operations.pairs import primary_of
 from farmd.operations.progress import wait_until
 from farmd.operations.rolling import RollPace
-from farmd.operations.switchover import await_arrival, await_follower
+from farmd.operations.switchover import await_arrival, await_follower, primary_of
 
-if TYPE_CHECKING:
-    from farmd.client import Client
-    from farmd.model.answers import ModuleData
-
+_PROMOTION_S = 60.0
+"""The timeout for a command that moves a module. It is longer than the timeout of the mirror's agent."""
 _QUIET_S = 2.0
 """Only after this time does farmctl print what a module waits for: every start waits for something for a moment."""
 
@@ -166,7 +164,7 @@ def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
     if there is None:
         _command(session, module, "swap", "SECOND", wait)
         return
-    answer = session.patient(PROMOTION_S).client().order_module(module, "swap")
+    answer = session.patient(_PROMOTION_S).client().order_module(module, "swap")
     moved = {name: await_arrival(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
     where = f"On {session.node}" if session.node else "Here"
     lines = [f"{name} runs on {data['peer']} now. {where} {condition(data)}" for name, data in moved.items()]
@@ -253,7 +251,7 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
 def _command(
     session: Session, module: str, verb_: str, target: str = "", wait_s: float = 0, body: dict[str, Any] | None = None
 ) -> None:
-    patient = session.patient(PROMOTION_S) if verb_ in ("swap", "prim") else session
+    patient = session.patient(_PROMOTION_S) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, body)
     data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":

@@ -28,9 +28,6 @@ from farmd.model.rules import Affinity
 if TYPE_CHECKING:
     from farmd.findings.finding import Finding
 
-PROMOTION_S = 60.0
-"""The timeout for a command that moves a module. It is longer than the timeout of the mirror's agent."""
-
 SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="A macro of a .safe package; repeatable")
 ]

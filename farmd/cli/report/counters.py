@@ -3,14 +3,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from farmd.base.phrases import duration
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
-
-if TYPE_CHECKING:
-    from farmd.model.answers import ServiceTrafficData, TrafficData
+from farmd.model.answers import ServiceTrafficData, TrafficData
 
 _TRAFFIC = ("CONNECTIONS", "BYTES IN", "BYTES OUT", "RESETS", "ERRORS", "WAITING", "ANSWERS", "MEAN")
 

@@ -3,32 +3,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from farmd.base.phrases import counted, duration, some_of
 from farmd.base.terminal import printable
-from farmd.cli.module_text import modules_table
+from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
 from farmd.findings.trials import drill_summary, failure_of
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.operations.module_condition import fault_of, state_word
-from farmd.operations.pairs import modules_of
 from farmd.traffic.rates import count_text, percent_text, time_text
 
 if TYPE_CHECKING:
     from farmd.client import Answer
-    from farmd.model.answers import FarmStatus, ModuleData, ProblemData
-    from farmd.operations.pairs import Said
+    from farmd.model.answers import FarmStatus, MemberData, ModuleData, ProblemData
 
 STATE_COLOURS = {
-    **dict.fromkeys(("UP", "served", "current"), "green"),
+    **dict.fromkeys(("UP", "served"), "green"),
     **dict.fromkeys(("DRAINING", "DRAINED", "JOINING", "LEFT", "UNHEARD", "at-risk"), "yellow"),
-    **dict.fromkeys(("UNFIT", "FAILED", "UNSEEN", "down", "behind"), "red"),
+    **dict.fromkeys(("UNFIT", "FAILED", "UNSEEN", "down"), "red"),
 }
-_FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE", "VERSION")
+_FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +34,8 @@ class StatusText:
     """What the nodes have said, its diagnosis, and how much of it to show."""
 
     answer: Answer[FarmStatus]
-    said: Said
+    said: Mapping[str, FarmStatus | str]
+    """By other node: its status, or why it gave none."""
     diagnosis: ClusterDiagnosis
     style: Style
     verbose: bool = False
@@ -146,7 +145,10 @@ class StatusText:
         for node, status in {**self.said, self.answer.node: self.answer.data}.items():
             if not isinstance(status, str):
                 found |= {(module["name"], node): module for module in status.get("modules", ())}
-        found |= {(name, node): module for name, node, module in modules_of(self.answer.data, self.said)}
+        others = {member["name"]: member for member in self.answer.data["members"] if not member["self"]}
+        for name, pair in self.answer.data.get("pairs", {}).items():
+            for node in others.keys() & pair:
+                found.setdefault((name, node), _why_unknown(others[node], self.said.get(node)))
         return [(*place, found[place]) for place in sorted(found) if self._is_wanted(*place)]
 
     def _modules(self, *, is_detailed: bool) -> str:
@@ -169,16 +171,7 @@ class StatusText:
         statuses = self.diagnosis.statuses
         paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
         websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
-        rows = []
-        for node, path in paths:
-            # A node that has just come back has not yet heard of newer versions.
-            is_behind = any(other["path"] == path["path"] and other["version"] > path["version"] for _, other in paths)
-            state = "behind" if is_behind and path["state"] == "current" else path["state"]
-            changed = f"{counted(path['change_count'], 'change')} not published" if path["change_count"] else ""
-            trouble = ": ".join(filter(None, (changed, path["cause"] if changed or state != "current" else "")))
-            if self._is_wanted(node, path["path"], *websites):
-                rows.append((printable(path["path"]), node, str(path["version"] or ""), state, printable(trouble)))
-        return self._table(("PATH", "NODE", "VERSION", "STATE", "TROUBLE"), sorted(rows))
+        return shared_paths_table(paths, self.style, lambda node, path: self._is_wanted(node, path, *websites))
 
     def _shares(self) -> str:
         """Weights and shares in the groups that have a rule. A view without a lease gives nobody a share."""
@@ -242,6 +235,16 @@ class StatusText:
         ]
         for story in stories[-1:]:
             yield f"{self._age(story['at'])} ago: {self.diagnosis.updated(story)['text']} (farmctl why {story['id']})"
+
+
+def _why_unknown(member: MemberData, said: FarmStatus | str | None) -> str:
+    """Why a node has not reported a mirror module. `said` is None if that node was not asked."""
+    node, state = member["name"], member["state"]
+    if said is not None:
+        return said if isinstance(said, str) else f"farmd on {node} does not manage it"
+    if state not in SILENT:
+        return f"farmd does not run on {node}"
+    return f"{node} has left" if state == MemberState.LEFT else f"{node} is {state}"
 
 
 def _with_code(problem: ProblemData) -> str:

@@ -3,17 +3,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from farmd.base.errors import Refused
+from farmd.client import Client
+from farmd.model.answers import ModuleData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Steps, slow_call, wait
 from farmd.operations.recover.plan import RecoveryAction, RecoveryVerb
 from farmd.operations.undrain import SERVES_S
-
-if TYPE_CHECKING:
-    from farmd.client import Client
-    from farmd.model.answers import ModuleData
 
 _COMMAND_S = 60.0
 """Longer than farmd waits for a mirror's agent."""
