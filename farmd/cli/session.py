@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from farmd.base.errors import FarmError, NotFound
+from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_SOCKET
 from farmd.cli.output import HeldLines, Style, captured, envelope, note, say, say_json, wants_colour, warn
 from farmd.operations.clients import Clients
@@ -158,10 +158,11 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     """
     from concurrent.futures import ThreadPoolExecutor
 
+    from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
+    from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
+
     names = [member["name"] for member in session.on(None).client().status().data["members"]]
     if not names:
-        from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
-
         raise NO_NODES_TO_ASK.error()
 
     def on_member(name: str) -> tuple[HeldLines, FarmError | None]:
@@ -179,7 +180,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
             note(session.style(f"-- {name}", "bold"))
             for print_line in held:
                 print_line()
-            if isinstance(error, NotFound) and _lacks_module(error):
+            if error is not None and NO_SUCH_MODULE.matches(error):
                 lacking += 1
                 if lacking < len(names):
                     note(f"{error.subject}: {error.cause}")
@@ -189,9 +190,3 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
             first = first or error
     if first is not None:
         raise first
-
-
-def _lacks_module(error: NotFound) -> bool:
-    from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
-
-    return NO_SUCH_MODULE.matches(error)

@@ -16,6 +16,7 @@ from farmd.base.errors import FarmError, NotFound, error_of
 from farmd.cli.module.install import remove
 from farmd.cli.session import Session, on_all
 from farmd.config.module import store
+from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER, REMOVAL_LACKS_QUORUM
 from farmd.findings.catalogue.revisions import OTHER_EDITS
 from farmd.operations.module_advice import advice_after_removal
@@ -228,7 +229,7 @@ def test_a_command_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: p
 
     def start(there: Session) -> None:
         if there.node != has_it:
-            raise error_of(NotFound.code, "module db", "there is no such module", "See the list")
+            raise NO_SUCH_MODULE.error(module="db")
 
     with nullcontext() if has_it else pytest.raises(NotFound):
         on_all(Session(Path()), start)
