@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl certbot`: gets a certificate for all nodes, and has one of them renew it."""
+"""`farmctl cluster certbot`: gets a certificate for all nodes, and has one of them renew it."""
 
 from __future__ import annotations
 

@@ -47,7 +47,7 @@ EVERY_DAY = {
 """The commands that get a line of their own in `farmctl --help`."""
 
 TASKS = {
-    "Changes": ("deploy", "sync", "apply", "history", "rollback"),
+    "Changes": ("deploy", "sync", "apply", "history", "rollback", "upgrade"),
     "Setting up": ("init", "invite", "join", "import"),
     "More about a": ("module", "node", "cluster", "mirror", "user"),
     "Tools": ("debug", "lab"),
@@ -59,7 +59,7 @@ GROUPS = {
     "import": "Move from keepalived: translate its files, then take its VIPs over.",
     "module": "Applications that farmd starts, watches and restarts.",
     "node": "One node: its share of the clients, its place in the cluster, its installation.",
-    "cluster": "The whole cluster: upgrades, backups, certificates and keys.",
+    "cluster": "The whole cluster: backups, certificates and keys.",
     "mirror": "Directories replicated between two nodes. Needs root.",
     "user": "Who may use the console and the API from the network.",
     "debug": "Follow clients and packets, and test settings.",
@@ -87,6 +87,7 @@ COMMANDS = {
     "apply": Listed("cluster.configuration", "--dry-run"),
     "history": Listed("cluster.history", "7"),
     "rollback": Listed("cluster.history", "7"),
+    "upgrade": Listed("cluster.upgrade", "./farmd_0.8.0_amd64.deb"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),
     "invite": Listed("cluster.init"),
     "join": Listed("cluster.init", "192.0.2.1 TOKEN"),
@@ -123,7 +124,6 @@ COMMANDS = {
     "node version": Listed("help", "--node all"),
     "node install": Listed("cluster.install"),
     "node uninstall": Listed("cluster.install", "--purge"),
-    "cluster upgrade": Listed("cluster.upgrade", "./farmd_0.1.0_amd64.deb"),
     "cluster confirm": Listed("cluster.configuration"),
     "cluster backup": Listed("cluster.backup", "cluster-backup"),
     "cluster restore": Listed("cluster.backup", "cluster-backup"),
@@ -183,7 +183,7 @@ def _moved(group: str, names: str) -> dict[str, Alias]:
 
 ALIASES = {
     **_moved("node", "weight promote leave remove replace reload firewall bgp version install uninstall"),
-    **_moved("cluster", "upgrade confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
+    **_moved("cluster", "confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
     **_moved("debug", "explain trace counters support check-config"),
     **_moved("module", "drill"),
     **_moved("lab", "demo"),

@@ -295,7 +295,7 @@ class Console:
         return RedirectResponse("/configuration", 303)
 
     async def _support(self, request: Request) -> Response:
-        """A file for somebody who helps from afar, with what `farmctl support` writes."""
+        """A file for somebody who helps from afar, with what `farmctl debug support` writes."""
         visit, _ = await self._submitted(request)
         found = (await visit.get("/v1/support")).data
         headers = {**HEADERS, "Content-Disposition": f'attachment; filename="{found["name"]}"'}

@@ -213,7 +213,7 @@ class DaemonBackend(ServerBackend):
             text = f"{member} takes its share again once it has joined the farm"
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
-            text = f"{member} is not drained, but has weight 0. For clients run `farmctl weight {member} 100`"
+            text = f"{member} is not drained, but has weight 0. For clients run `farmctl node weight {member} 100`"
         return await self._command(text, Ready(target.id))
 
     async def _command(self, text: str, request: MemberRequest) -> Operation:

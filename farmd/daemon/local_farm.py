@@ -70,7 +70,7 @@ from farmd.model.nodes import SILENT, NodeId, Role
 from farmd.model.view import ConfigId, View
 
 _LEFT_S = 1.0
-"""farmd answers for this long after its node has left, so that `farmctl leave` learns it."""
+"""farmd answers for this long after its node has left, so that `farmctl node leave` learns it."""
 
 
 class LocalFarm:

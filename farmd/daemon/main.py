@@ -63,8 +63,8 @@ EXIT_CONFIG = 9
 _LOADING_S = 300
 """Seconds that systemd's watchdog gives the next farmd, which may have to load its code on a busy server."""
 _LEFT = "--has-left-the-farm"
-"""farmd restarts with this option after `farmctl leave`, under systemd or for its mirrors, and stays out of the farm. A
-start without the option joins again.
+"""farmd restarts with this option after `farmctl node leave`, under systemd or for its mirrors, and stays out of
+the cluster. A start without the option joins again.
 """
 _ORDERED = "--as-ordered"
 """farmd restarts with this option after the files were applied or reloaded, or a view put them in force."""
@@ -82,8 +82,8 @@ SIGTERM ends this process only: the filter stays attached and the engine serves 
 traffic. If farmd is not back after 30 seconds, the other nodes take this node's new clients. A minute later this node
 leaves the farm, which ends its connections.
 
-SIGHUP (or `farmctl reload`) makes farmd read farm.toml again. A change outside of [node] comes into force when all
-nodes have it. To take the server out of the farm use `farmctl leave`."""
+SIGHUP (or `farmctl node reload`) makes farmd read farm.toml again. A change outside of [node] comes into force when all
+nodes have it. To take the server out of the farm use `farmctl node leave`."""
 
 
 def main() -> None:
@@ -95,7 +95,7 @@ def main() -> None:
             purge_host(load_at_start(arguments.config, as_ordered=arguments.as_ordered)[0].config)
             return
         server = reader.without_farm(arguments.config)
-        # A truncated file names no farm either. So believe it only after `farmctl leave`, or if the file is gone.
+        # A truncated file names no farm either. So believe it only after `farmctl node leave`, or if the file is gone.
         if arguments.config.exists() and folder.archive_of(arguments.config).used():
             server = None
         if arguments.check:

@@ -51,7 +51,7 @@ def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) 
     if lacks_quorum(view, statuses):
         unstarted = next((problem for problem in problems if problem.is_a(FARM_NOT_STARTED)), None)
         if unstarted and not any(problem.is_a(NO_LEASE) for problem in problems):
-            if everything.services:  # As after `farmctl restore`.
+            if everything.services:  # As after `farmctl cluster restore`.
                 yield replace(unstarted, reach=everything)
         elif all(problem.code for problem in problems):  # Release 80bd2e1d sends no codes.
             action = next((problem.problem.get("order", "") for problem in problems if problem.is_a(NO_LEASE)), "")

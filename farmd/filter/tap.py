@@ -74,7 +74,7 @@ class Tap:
     """Looks at the filter that is pinned in a folder, and follows it when farmd puts another with new maps there."""
 
     def __init__(self, pin_dir: Path, wanted: WantedPackets) -> None:
-        """Errors: KernelError if no filter is pinned; Refused if another `farmctl trace` runs."""
+        """Errors: KernelError if no filter is pinned; Refused if another `farmctl debug trace` runs."""
         self._pin_dir = pin_dir
         self._wanted = wanted
         self._out = ffi.new("char[]", _SAMPLE.size * _MOST_SAMPLES)

@@ -22,7 +22,7 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
         return ""
     name = module["name"]
     if cause := trial.get("impossible"):
-        return f"the standby of {name} cannot be tried: {cause}. `farmctl drill {name}` tests a real switchover"
+        return f"the standby of {name} cannot be tried: {cause}. `farmctl module drill {name}` tests a real switchover"
     passed_at = trial.get("passed_at", trial["at"] if trial["good"] else "")
     if failure_of(trial):
         text = f"the standby of {name} has failed its drill"

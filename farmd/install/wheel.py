@@ -64,7 +64,7 @@ def install() -> str:
     is_first = layout.installed_kind() is None
     umask = os.umask(0o022)  # farm-web is not root.
     try:
-        with writing(layout.HOME, "See `df`, then run `farmctl install`"):
+        with writing(layout.HOME, "See `df`, then run `farmctl node install`"):
             new, old = (layout.LIBRARIES.with_suffix(suffix) for suffix in (".new", ".old"))
             for folder in (new, old):
                 shutil.rmtree(folder, ignore_errors=True)
@@ -74,12 +74,12 @@ def install() -> str:
             layout.LIBRARIES.rename(old)
             new.rename(layout.LIBRARIES)
             shutil.rmtree(old)
-        _run(f"configure\n{'systemctl --quiet enable $enabled' if is_first else ''}\nrestart", "farmctl install")
+        _run(f"configure\n{'systemctl --quiet enable $enabled' if is_first else ''}\nrestart", "farmctl node install")
     finally:
         os.umask(umask)
     return (
         f"installed farmd {__version__} in {layout.HOME}, with its systemd units, the group farmd and /etc/farmd; "
-        "`farmctl uninstall --purge` removes them"
+        "`farmctl node uninstall --purge` removes them"
     )
 
 
@@ -94,7 +94,7 @@ def uninstall(*, purge: bool) -> None:
         raise NOT_INSTALLED.error()
     if purge:
         steps += ["purge", "groupdel farmd 2>/dev/null || true"]
-    _run("\n".join(steps), "farmctl uninstall")
+    _run("\n".join(steps), "farmctl node uninstall")
 
 
 def _check_may_change(step_with_package: str) -> None:

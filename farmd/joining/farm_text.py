@@ -40,7 +40,7 @@ def first(
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
     served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one, affinity) for one in ports)
     return f"""\
-# Written by `farmctl init`. Yours to change: `farmctl diff` names errors, `farmctl apply` puts it in force.
+# Written by `farmctl init`. Yours to change: `farmctl apply --dry-run` names errors, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
 
 [farm]

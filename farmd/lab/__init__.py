@@ -2,8 +2,8 @@
 """A whole farm on one machine: network namespaces on a bridge, real farmd, real nginx, faults as verbs.
 
 `plan`, `render` and `router` are pure: names, addresses and file texts. `netns` and `lab` do it. `observer` watches the
-wire, `probe`, `connections` and `load` put traffic on it, `demo` is `farmctl demo`. The demo, the tests and the benches
-all stand on `farmd.lab.lab.Lab`.
+wire, `probe`, `connections` and `load` put traffic on it, `demo` is `farmctl lab demo`. The demo, the tests and the
+benches all stand on `farmd.lab.lab.Lab`.
 
 `site` is the reference site on whole servers: nginx before the application of `pool`. `visits` plans its visitors,
 `crowd` carries a plan out, and `chromium` is a real one. `pool_site` has that application in a lab of namespaces.

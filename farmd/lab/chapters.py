@@ -142,7 +142,7 @@ def drain(story: DemoRun, node: str) -> None:
 def reweight(story: DemoRun, node: str) -> None:
     """Half the weight for `node`, then back."""
     before = story.connections.tally()
-    story.say(f"farmctl weight {node} 50")
+    story.say(f"farmctl node weight {node} 50")
     story.lab.api(story.nodes[0]).set_weight(node, 50)
     want = BUCKETS * 50 // (50 + 100 * (len(story.nodes) - 1))
     story.farm.wait(f"{node} has its share", lambda: abs(story.farm.buckets(node)[node] - want) <= 1)

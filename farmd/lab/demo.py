@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl demo`: builds a farm, changes and breaks it under traffic, and reports what clients saw."""
+"""`farmctl lab demo`: builds a farm, changes and breaks it under traffic, and reports what clients saw."""
 
 from __future__ import annotations
 

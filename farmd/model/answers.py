@@ -92,6 +92,8 @@ class StepData(TypedDict):
     outcome: str
     kind: NotRequired[str]
     """`progress`, `remark`, `warning` or `result`."""
+    plain: NotRequired[str]
+    """`text` without the prefix of its kind."""
     answer: NotRequired[dict[str, object]]
     """What `farmctl --json` prints for a result."""
 

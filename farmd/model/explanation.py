@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shape of the answer to `farmctl explain`: which node serves a client, and why. See `farmd.model.answers`."""
+"""The answer to `farmctl debug explain`: which node serves a client, and why. See `farmd.model.answers`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farmctl explain` can be asked."""
+"""What `farmctl debug explain` can be asked."""
 
 from __future__ import annotations
 

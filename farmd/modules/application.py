@@ -63,7 +63,7 @@ class ApplicationRunner:
         """Mode `mirror`: the service that takes long to stop, if any. No server has the clients meanwhile."""
         if self._stopping is None or time.monotonic() - self._stopping[0] < _SLOW_S:
             return None
-        step = f"Wait, or run `farmctl module forcestop {self._config.name}`: the service then ends as in a crash"
+        step = f"Wait, or run `farmctl module stop --force {self._config.name}`: the service then ends as in a crash"
         return WaitReason(self._stopping[1], step)
 
     async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:

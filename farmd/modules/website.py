@@ -136,7 +136,7 @@ def _certificate_notes(certificates: Sequence[str], config: FarmConfig) -> list[
     needs_certbot = any(_is_below(path, [CERTBOT_FOLDER]) for path in certificates)
     if not needs_certbot or _is_below(CERTBOT_FOLDER, [shared.path for shared in config.shared]):
         return []
-    step = "Before `farmctl sync`, run `farmctl certbot -d NAME --keep`: see `farmctl help https-website`"
+    step = "Before `farmctl sync`, run `farmctl cluster certbot -d NAME --keep`: see `farmctl help https-website`"
     return [f"the other nodes need the certificates in {CERTBOT_FOLDER}, too. {step}"]
 
 

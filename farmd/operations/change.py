@@ -45,8 +45,10 @@ def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
     answer = yield from commit(cluster, shows_difference=True, **wanted)
     made, difference = answer.data["revision"], answer.data["difference"]
     if confirm_s := wanted.get("confirm_s"):
-        achieved = f"revision {made} is taken back soon unless you run `farmctl confirm`"
-        yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for `farmctl confirm`.
+        achieved = f"revision {made} is taken back soon unless you run `farmctl cluster confirm`"
+        yield from wait_for_voters(
+            cluster, achieved, confirm_s / 4
+        )  # Leave most of the time for `farmctl cluster confirm`.
         text = _fate((yield from wait_in_force(cluster, made)), made)
     else:
         yield from wait_for_voters(cluster, f"the servers use revision {made}")
@@ -174,7 +176,7 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
     """The revision from before the last change that a person made. Refused if farmd has undone that change."""
     newest = now["revision"]
     number = int(newest["number"])
-    # After `farmctl reload` the loaded files differ from the newest revision, so go back to that revision.
+    # After `farmctl node reload` the loaded files differ from the newest revision, so go back to that revision.
     # Do not if it is unconfirmed: going to it would confirm it.
     if now.get("is_reloaded") and not newest["confirm_s"]:
         return number
@@ -232,7 +234,7 @@ def _undoing(kept: Sequence[str], left_s: int) -> str:
     stay = [name for name in KEYS if name in kept]
     stay += ["server addresses", "server names"] * (FARM_TOML in kept)
     what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
-    return f"{what} is taken back in {left_s} s unless you run `farmctl confirm`"
+    return f"{what} is taken back in {left_s} s unless you run `farmctl cluster confirm`"
 
 
 def _remedy_for_quorum(cluster: Clients) -> str:

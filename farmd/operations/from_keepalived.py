@@ -149,7 +149,7 @@ def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig
         is_ours = module.name not in known or _is_quiet(known[module.name])
         if not is_ours or not module.vips or module.has_one_owner != module.floating:
             cause = f"module {module.name} {'has no floating or shared VIP' if is_ours else 'exists already'}"
-            raise CANNOT_TAKE_OVER.error(cause=cause, remedy=f"See `farmctl module status`, and {module.file}")
+            raise CANNOT_TAKE_OVER.error(cause=cause, remedy=f"See `farmctl status --verbose`, and {module.file}")
         store.fit(config, module.folder, {})
     for node in now.nodes:
         cluster.on(node.name).client().modules()
@@ -222,7 +222,7 @@ class _TakeOver:
                 yield Progress("share", "giving them their floating VIPs, beside keepalived")
             self._add_switch()
             yield from self._apply(self._beside_keepalived())
-        owners = yield from self._owners("See `farmctl module status`")
+        owners = yield from self._owners("See `farmctl status --verbose`")
         self._masters.update(owners[one.name] for one in self._floating)
         self._has_stopped = True
         for node in sorted(self._nodes, key=lambda node: node in self._masters):

@@ -64,7 +64,7 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
         yield from _rekey(cluster, others, alone=alone)
     yield from wait_for_voters(cluster, f"{node} is no longer a member")
     yield from warn_of_missing_vote(cluster)
-    yield done(f"{node} is no longer a member. To remove farmd from it, run `farmctl uninstall --purge` there.")
+    yield done(f"{node} is no longer a member. To remove farmd from it, run `farmctl node uninstall --purge` there.")
 
 
 def replace_member(
@@ -133,7 +133,9 @@ def _advise_rerun(node: str) -> Iterator[None]:
     try:
         yield
     except (PeerError, TimedOut) as error:
-        step = f"{error.next_step}. Then run `farmctl remove {node}` again: {node} may still know the cluster's keys"
+        step = (
+            f"{error.next_step}. Then run `farmctl node remove {node}` again: {node} may still know the cluster's keys"
+        )
         raise reworded(error, next_step=step) from error
 
 

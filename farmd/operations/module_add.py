@@ -87,12 +87,12 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
                 yield from warnings_of("files", (printable(f"{one.text}. {one.remedy}.") for one in found))
         else:
             raise OPTIONS_NEED_READY_MODULE.error(source=source)
-        text = f"module {name} is {result}: see `farmctl module show {name}`"
+        text = f"module {name} is {result}: see `farmctl status {name}`"
         data_here = bool(wanted.other) and is_managed(config)
         if data_here:
             text += f"\nWhen {wanted.other} has a replica, `farmctl status` says whether it has passed a drill"
         if not data_here and not had_mirror and has_mirror(folder):
-            text += f"\nThen, on the server with the data: farmctl promote {name} --accept first"
+            text += f"\nThen, on the server with the data: farmctl node promote {name} --accept first"
             remark = "a new mirror's application does not start until you say which server has the right files"
             yield Progress("first-copy", remark, kind="remark")
         if not had_mirror and has_mirror(folder):

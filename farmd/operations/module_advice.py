@@ -28,7 +28,7 @@ def advice_after_removal(
     stopped = f".\nIts application is stopped on {stopped_on}"
     if module["mode"] != "mirror":
         by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
-        return f"{stopped}. `farmctl module undo {module['name']}` brings the module back{by_hand}"
+        return f"{stopped}. `farmctl rollback` brings the module back{by_hand}"
     name, has_data = module["name"], replica.get("generation", "0") != "0"
     peer = module.get("peer", "the other server")
     if has_data and "primary" not in (replica["role"], was) and not replica["peer"]["connected"]:
@@ -50,7 +50,7 @@ def advice_after_removal(
 def _out_of_image(replica: Mapping[str, Any]) -> str:
     place = replica["directory"]
     return (
-        f".\nEach server copies the files out of the image. It has finished when `farmctl mirror status` no longer "
+        f".\nEach server copies the files out of the image. It has finished when `farmctl status --verbose` no longer "
         f"lists the mirror.\nIf {place} then holds only {IMAGE_FILE}, for example because the disk was full, run: "
         f"mount -o loop {place}/{IMAGE_FILE} {place}"
     )

@@ -69,7 +69,7 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
             return
         yield from commit(cluster, module=module)  # farmd moves the folder, and only if the servers agree.
     except (FarmError, KeyboardInterrupt):
-        text = f"{module} was told to stop on {where}. If `farmctl module list` has it, start it: {start}"
+        text = f"{module} was told to stop on {where}. If `farmctl status --verbose` has it, start it: {start}"
         yield Progress("stopped", text, kind="remark")
         if then:
             yield Progress("stopped", f"If that list no longer has {module}, the removal has succeeded{then}")

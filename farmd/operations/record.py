@@ -56,6 +56,7 @@ def as_line(progress: Progress) -> str:
         "values": dict(progress.values),
         "outcome": progress.outcome,
         "kind": progress.kind,
+        "plain": progress.text,
     }
     if progress.answer is not None:
         step["answer"] = dict(progress.answer)
@@ -65,7 +66,7 @@ def as_line(progress: Progress) -> str:
 def as_progress(step: StepData) -> Progress:
     """Return what `as_line` has written."""
     kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
-    text = step["text"].removeprefix(Progress("", "", kind=kind).line)
+    text = step.get("plain", step["text"])
     return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
 
 

@@ -112,7 +112,7 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{node}: {old}", "warning"
         case "undone-already":
             undone = f"the last publication of {path} broke a check, and version {values['version']} has undone it"
-            yield f"{undone}. To go further back, name a version that `farmctl sync history` shows", "remark"
+            yield f"{undone}. To go further back, name a version that `farmctl history` shows", "remark"
         case "copying":
             yield f"{node}: copying {path}, {in_bytes(values['bytes'])} so far", "progress"
         case "received":

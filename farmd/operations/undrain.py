@@ -43,7 +43,7 @@ def warn_of_old_replicas(client: Client, node: str) -> Steps[bool]:
         text = (
             f"module {name} may start with an old replica, because {node} is not its primary now. "
             f"All that {other} wrote without {node} would be lost. If you can, start {other} instead. "
-            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl promote {name}`"
+            f"If the module waits, `farmctl status` says why, and whether it needs `farmctl node promote {name}`"
         )
         yield Progress("old-replica", text, node, {"module": name}, kind="warning")
     return bool(pairs)

@@ -247,7 +247,7 @@ def saved_edit_advice(verb: str) -> str:
     """The next step for an edit that was put aside. Copying the whole file back could undo a colleague's change."""
     return (
         "That copy may lack later changes. Copy only the lines that you still want from it, and delete it. "
-        f"Then check with `farmctl diff`, and {verb} again"
+        f"Then check with `farmctl apply --dry-run`, and {verb} again"
     )
 
 

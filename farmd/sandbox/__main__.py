@@ -54,7 +54,7 @@ _DROPPED_CAPABILITIES = {
 def main() -> None:
     """Answer the one request."""
     if os.getpid() != 1:
-        sys.exit("farmd starts the sandbox itself: see `farmctl drill --help`")
+        sys.exit("farmd starts the sandbox itself: see `farmctl module drill --help`")
     request = json.load(sys.stdin)
     answer: Message | FarmError
     try:

@@ -275,7 +275,7 @@ def _sentences(
         sentences.append(f"Over now: {codes} on {listed(nodes)}")
     for place, cause in enumerate(causes):
         start = "Still wrong: " if not is_worse else "Also wrong: " if place else ""
-        sentences.append(start + cause.text.removesuffix("."))
+        sentences.append(start + cause.text)
     if not _has_quorum(diagnosis):
         sentences.append(f"This is the view of {listed(list(diagnosis.statuses))}, without a quorum")
     return sentences or ["The fault is over"]

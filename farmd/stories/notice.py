@@ -60,7 +60,7 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     message["Auto-Submitted"] = "auto-generated"
     more = f"The cluster is {story['verdict']}.\n" if story.get("verdict") else ""
     more += _faults(story)
-    more += f"The whole story: farmctl story {story['id']}\n" if story["id"] else ""  # A test has no story.
+    more += f"The whole story: farmctl why {story['id']}\n" if story["id"] else ""  # A test has no story.
     more += "".join(f"What to do: farmctl help {code}\n" for code in story.get("codes", ()))
     message.set_content(f"{story['text']}\n\n{story['at']}\n{more}")
     host, port = notify.smtp

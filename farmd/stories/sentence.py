@@ -173,7 +173,7 @@ def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Sto
         return _ending(story, "It starts by itself when that is fixed", needs_help=True)
     if has_caught_up(draft, moments):
         return _ending(story, "Its replica is up to date again")
-    return _unfinished(story, f"It is not healthy yet: see `farmctl module show {draft.module}`")
+    return _unfinished(story, f"It is not healthy yet: see `farmctl status {draft.module}`")
 
 
 def _ending(story: StoryText, sentence: str, *, needs_help: bool = False) -> StoryText:
@@ -303,7 +303,7 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 def _not_served_yet(draft: Draft, cause: str) -> StoryText:
     text = f"{draft.nodes[0]} began to take {draft.module} over, because {cause}"
-    present = f"It does not serve there yet: see `farmctl module show {draft.module}`"
+    present = f"It does not serve there yet: see `farmctl status {draft.module}`"
     return _unfinished(StoryText(cause, (text,)), present)
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl trace`: live samples of what the filter did and of what became of VIP connections, through bcc.
+"""`farmctl debug trace`: live samples of what the filter did and of what became of VIP connections, through bcc.
 
 A process of its own (`python -m farmd.trace`), because it brings a compiler of some 190 MB with it and because its
 probes end with it, whatever ends it.

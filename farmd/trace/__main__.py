@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`python -m farmd.trace`: the process behind `farmctl trace`. One JSON object a line on stdout.
+"""`python -m farmd.trace`: the process behind `farmctl debug trace`. One JSON object a line on stdout.
 
 An error is the last line, of type "error", with the parts of a FarmError; the exit status is then 1.
 """
@@ -37,7 +37,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="farmd.trace", description="The process behind `farmctl trace`.")
+    parser = argparse.ArgumentParser(prog="farmd.trace", description="The process behind `farmctl debug trace`.")
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument("--client", type=lambda text: ip_network(text, strict=False))
     parser.add_argument("--vip", type=ip_address)

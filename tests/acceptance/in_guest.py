@@ -28,7 +28,7 @@ echo $$ >/sys/fs/cgroup/application/cgroup.procs
 echo 'server {{ listen 80; return 200 page; }}' >/etc/nginx/conf.d/site.conf
 nginx
 mkdir -p /etc/farmd /run/farmd
-farmctl keygen /etc/farmd/farm.key
+farmctl cluster keygen /etc/farmd/farm.key
 """
 FARM_TOML = f"""
 [farm]

@@ -100,7 +100,7 @@ def test_an_upgrade_costs_the_database_one_switchover_and_the_website_nothing(la
     must(lab, "node1", f"farmctl upgrade /var/tmp/{package.name}")
 
     for node in NODES:
-        assert package.name.split("_")[1] in must(lab, node, "farmctl version")
+        assert package.name.split("_")[1] in must(lab, node, "farmctl node version")
     database.goes_on(lab, commits)
     assert runs_of_postgresql(commits) == 2
     assert {visit.error or visit.page for visit in visitors.take()} == {"first"}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""FRR as the lab's router, with BFD and ECMP; FRR or BIRD on the nodes, configured by `farmctl bgp`."""
+"""FRR as the lab's router, with BFD and ECMP; FRR or BIRD on the nodes, configured by `farmctl node bgp`."""
 
 from __future__ import annotations
 

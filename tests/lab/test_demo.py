@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl demo` with `--json`, and when it is stopped. tests/acceptance runs the plain one."""
+"""`farmctl lab demo` with `--json`, and when it is stopped. tests/acceptance runs the plain one."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ SECONDS = 10
 
 @dataclass
 class Trace:
-    """A running `farmctl trace --json`; `events` are complete once it has ended."""
+    """A running `farmctl debug trace --json`; `events` are complete once it has ended."""
 
     process: subprocess.Popen[str]
     events: list[dict[str, Any]] = field(default_factory=list)

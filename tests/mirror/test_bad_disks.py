@@ -123,7 +123,7 @@ def test_the_snapshot_serves_when_the_primarys_disk_dies_in_a_resync_and_its_nod
 
         why = one.wait("connected", lambda status: "nobody is primary" in status["why"])["why"]
         assert "promote this node" not in why
-        assert "`farmctl promote m` on the peer (10.93.0.2)" in why
+        assert "`farmctl node promote m` on the peer (10.93.0.2)" in why
         why = two.wait("free", lambda status: status["peer"]["connected"] and status["has_snapshot"])["why"]
         assert "its disk failed" not in why
         assert "--accept stale" in two.refused("promote")

@@ -346,7 +346,7 @@ def test_a_check_fails_for_a_bad_disk_although_the_replicas_are_still_in_sync() 
 
         trouble = nodes.one.wait("told of it", lambda status: status["has_disk_trouble"])["trouble"]
         assert "the file system of the peer (10.93.0.2) takes no changes" in trouble
-        assert "`farmctl mirror status m` there" in trouble
+        assert "`farmctl status m` there" in trouble
         subprocess.run(["mount", "-o", "remount,rw", nodes.two.second], check=True)
         nodes.one.wait("content", lambda status: not status["trouble"])
 

@@ -136,7 +136,7 @@ def add_module(lab: Lab, ready: str, name: str, words: str, seconds: float = 180
 
 
 def wait_listed(lab: Lab, node: str, name: str, said: str, seconds: float = 180) -> None:
-    """Until `farmctl module list` says so of the module."""
+    """Until `farmctl status --verbose` says so of the module."""
 
     def is_so() -> bool:
         lines = lab.server(node).run(["farmctl", "module", "list"]).stdout.splitlines()

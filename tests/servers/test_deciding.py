@@ -194,7 +194,7 @@ def test_without_a_tiebreaker_the_secondary_says_what_a_person_must_decide(
     node = choose(lab, "none")
     with counting(lab, tmp_path) as told, harm(lab, node):
         why = f"{node} does not answer, and without a tiebreaker nobody knows whether it serves"
-        step = "Make sure that it is switched off, then take over: run `farmctl promote db`"
+        step = "Make sure that it is switched off, then take over: run `farmctl node promote db`"
         wait_said(lab, other(node), why, step)
         stays_out(lab, other(node))
         if harm is without_power:
@@ -263,7 +263,9 @@ def test_a_manual_takeover_waits_for_a_person(lab: Lab, tmp_path: Path) -> None:
     with configured(lab, 'takeover = "manual"'):
         node = primary(lab)
         with counting(lab, tmp_path) as told, without_power(lab, node):
-            wait_said(lab, other(node), f"{node} was primary last, and the module has takeover", "farmctl promote db")
+            wait_said(
+                lab, other(node), f"{node} was primary last, and the module has takeover", "farmctl node promote db"
+            )
             stays_out(lab, other(node))
             must(lab, other(node), "farmctl", "module", "prim", "db")
             go_on(lab, told)

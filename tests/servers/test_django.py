@@ -44,6 +44,8 @@ def test_a_project_is_pushed_migrated_refused_and_rolled_back(make_servers, pack
     install_on_all(lab, package)
     for node in NODES:
         sh(lab, node, AS_INSTALLED)
+        # Links to jQuery, which Debian's Django only recommends.
+        sh(lab, node, "find /usr/lib/python3/dist-packages/django -xtype l -delete")
     type_in(lab, "node1", f"farmctl init --vip {VIP} --port 80 --timing slow --affinity client-ip")
     type_in(lab, "node2", "farmctl join 192.0.2.11 TOKEN")
     type_in(lab, "node1", f"farmctl module add nginx --vip {VIP}; farmctl sync --accept overwrite")
@@ -63,7 +65,8 @@ def test_a_project_is_pushed_migrated_refused_and_rolled_back(make_servers, pack
     (table,) = blocks(ROOT / "docs" / GUIDE, "toml")
     file.write_text(file.read_text().replace(shared, f'{shared}"/shop/venv", "/shop/staticfiles", ') + table)
     type_in(lab, "node1", f"farmctl apply\n{recipe(GUIDE, 'git init')}")
-    assert push("true").count("Applying auth.0001_initial") == 1
+    said = push("true")
+    assert said.count("Applying auth.0001_initial") == 1, said
     for node in NODES:
         type_in(lab, node, recipe(GUIDE, "enable --now"))
     type_in(lab, "node1", recipe(GUIDE, "proxy_pass"))

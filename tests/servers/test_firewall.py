@@ -41,7 +41,7 @@ printf '[Service]\\nWorkingDirectory=/srv/notes\\nExecStart=/usr/bin/python3 -m 
 
 
 def closed(lab: Lab, node: str) -> list[str]:
-    data = json.loads(sh(lab, node, "farmctl firewall --json 2>/dev/null"))["data"]
+    data = json.loads(sh(lab, node, "farmctl node firewall --json 2>/dev/null"))["data"]
     assert data["firewall"] == FIREWALLS[node][0]
     return data["closed"]
 
@@ -69,7 +69,7 @@ def test_init_join_and_module_add_open_their_ports_for_good(make_servers: MakeSe
     assert "they stay closed" in said, "without a terminal and without --yes, nothing is opened"
     assert [one.split()[1] for one in closed(lab, "node1")] == ["4804", "4807", "4808", "4809", "80"]
     assert "firewalld has no rule for UDP 4804" in sh(lab, "node1", "farmctl doctor || true")
-    sh(lab, "node1", "farmctl firewall --open")
+    sh(lab, "node1", "farmctl node firewall --open")
     for node in ("node2", "node3"):
         line = sh(lab, "node1", "farmctl invite").strip().splitlines()[-1]
         assert f"opened in {FIREWALLS[node][0]}" in sh(lab, node, f"{line} --yes")

@@ -141,7 +141,7 @@ def test_add_finds_a_free_port_disables_the_unit_and_says_how_to_back_up(lab: La
 
 
 def test_the_database_runs_on_a_standby_with_other_ids(lab: Lab, tmp_path: Path) -> None:
-    sh(lab, "node1", "farmctl status --wait 120; farmctl drill db --standby")
+    sh(lab, "node1", "farmctl status --wait 120; farmctl module drill db --standby")
     with committing_clients(lab, tmp_path):
         sh(lab, "node1", "farmctl switchover db")
         in_sync(lab, "node2", "node1")

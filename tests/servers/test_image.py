@@ -80,7 +80,7 @@ def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None
 def test_the_removal_of_a_mirror_says_that_a_damaged_image_stays(lab: Lab) -> None:
     script = """
         mkdir -p /srv/bad; echo damaged >/srv/bad/farmd.image
-        farmctl mirror create bad --directory /srv/bad --image 64M --node 1 --no-tls \\
+        farmctl mirror create bad --directory /srv/bad --image 64M --number 1 --no-tls \\
             --listen 10.77.0.13:7890 --peer 10.77.0.12:7890
         farmctl mirror start bad; farmctl mirror stop bad
     """

@@ -77,7 +77,7 @@ def test_the_package_takes_the_place_of_the_replica(lab: Lab, package: Path) -> 
 
 
 def test_one_command_hands_over_and_removes_all(lab: Lab) -> None:
-    assert "farmd is removed" in must(lab, "node2", "farmctl uninstall --purge")
+    assert "farmd is removed" in must(lab, "node2", "farmctl node uninstall --purge")
 
     assert_served_by(lab, ["node1"])
     assert str(VIP) not in must(lab, "node2", "ip address")

@@ -62,7 +62,7 @@ def test_a_floating_ip_follows_a_mirrors_primary(make_servers: MakeServers, pack
     with api, etcd_runs(lab, tmp_path):
         try:
             form_farm(lab, package, delivery="external")
-            must(lab, "node1", f"farmctl tiebreaker {ETCD}")
+            must(lab, "node1", f"farmctl cluster tiebreaker {ETCD}")
             add_counter(lab, "one", 8081)
             for node in PAIR:
                 must(lab, node, "mkdir /etc/hcloud; install -m 600 -o nobody /dev/null /srv/password")

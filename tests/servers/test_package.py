@@ -124,9 +124,8 @@ def test_a_reboot_does_not_bring_in_an_edit_that_a_reload_refuses(lab: Lab, typo
 @mishap
 def test_an_edit_after_a_leave_may_rename_the_farm(lab: Lab) -> None:
     for node, verb in zip(NODES, ("--version", "reload"), strict=True):
-        script = (
-            f"""farmctl leave --force --within 0 && {{ farmctl {verb}; sed -i s/web/shop/ /etc/farmd/farm.toml; }}"""
-        )
+        edit = "sed -i s/web/shop/ /etc/farmd/farm.toml"
+        script = f"farmctl node leave --force --within 0 && {{ farmctl {verb}; {edit}; }}"
         assert lab.server(node).run(["sh", "-c", script]).returncode == 0
     for node in NODES:
         lab.server(node).run(["systemctl", "restart", "farmd"])

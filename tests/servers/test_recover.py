@@ -32,7 +32,7 @@ def with_rows(lab, package):
     sql(lab, "CREATE TABLE t AS SELECT generate_series(1, 1000)")
     shell(lab, "node1", "cd /; runuser -u postgres -- pg_basebackup -c fast -Ft -X fetch -D - >/srv/base.tar")
     lab.server("node2").path("/srv/base.tar").write_bytes(lab.server("node1").path("/srv/base.tar").read_bytes())
-    shell(lab, "node2", "farmctl backup /srv/farmd.backup")
+    shell(lab, "node2", "farmctl cluster backup /srv/farmd.backup")
 
 
 @pytest.fixture
@@ -127,7 +127,7 @@ def test_the_last_node_serves_without_quorum_and_new_servers_join_at_once(lab):
     said = recover(lab, "node2", typed="y\ny\ny\n")
     assert rows(lab) == 1000
 
-    for node, command in zip(("node1", "node3"), re.findall(r"`(farmctl replace .*)`", said), strict=True):
+    for node, command in zip(("node1", "node3"), re.findall(r"`(farmctl node replace .*)`", said), strict=True):
         shell(lab, node, join_line(lab, "node2", command))
     shell(lab, "node2", "farmctl status --wait 100")
     lose_power(lab, "node2")
@@ -194,7 +194,7 @@ def test_one_new_server_serves_from_backups_after_all_nodes_are_lost(lab):
     lose_power(lab, *NODES)
     erase(lab, "node2", *FARMD_FILES, f"{DATA}/*")
     boot(lab, "node2")
-    shell(lab, "node2", "farmctl restore /srv/farmd.backup")
+    shell(lab, "node2", "farmctl cluster restore /srv/farmd.backup")
     wait_cause(lab, "node2", "farm-not-started")
 
     recover(lab, "node2", "--restore db", typed="y\ny\ny\n")

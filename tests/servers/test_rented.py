@@ -81,7 +81,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
         lab.route_vip(VIP, "node1")
         wait_fetched(lab, "client1", f"http://{VIP}/", "node1")
 
-        say(lab, "node1", f"farmctl firewall --open --from {address['node2']}")
+        say(lab, "node1", f"farmctl node firewall --open --from {address['node2']}")
         say(lab, "node2", f"{join_line(lab)} --yes")
         Farm(lab).wait(
             "only a vote lacks",
@@ -89,7 +89,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
             seconds=90,
         )
         for node in ("node1", "node2"):
-            sh(lab, node, f"farmctl firewall --open --from {address['node3']} --from {address['client1']}")
+            sh(lab, node, f"farmctl node firewall --open --from {address['node3']} --from {address['client1']}")
         say(lab, "node3", f"{join_line(lab)} --witness --yes")
         say(lab, "node1", "farmctl status --wait 60")
 
@@ -109,7 +109,7 @@ def test_servers_with_single_addresses_and_firewalls_keep_a_mirror_module(
         sh(lab, "node1", "echo kept >/srv/notes/note; sync /srv/notes/note")
         serves_notes("node1")
         wait_fetched(lab, "node2", f"http://{VIP}:8090/note", "kept")
-        say(lab, "node2", "farmctl status --wait 60; farmctl doctor; farmctl firewall")
+        say(lab, "node2", "farmctl status --wait 60; farmctl doctor; farmctl node firewall")
 
         say(lab, "node1", "farmctl drain node1")
         serves_notes("node2")
@@ -138,7 +138,7 @@ def test_a_cluster_without_a_vip_says_how_a_server_of_another_subnet_gets_in(
             url = f"http://{host.addresses[0].ip}:{HEALTH_PORT}/health/module/nginx"
             Farm(lab).wait(f"{host.name} asks for clients", lambda url=url: bool(fetch(lab, "client1", url)))
 
-        say(lab, "node1", "farmctl remove node2; farmctl status --wait 60")
+        say(lab, "node1", "farmctl node remove node2; farmctl status --wait 60")
         assert [one["name"] for one in status(lab)["members"]] == ["node1"]
 
 

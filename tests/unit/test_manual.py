@@ -63,7 +63,7 @@ def command_lines(page: Path) -> Iterator[list[str]]:
 def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
     root = typer.main.get_command(build())
     wrong = []
-    for page in WRITTEN:
+    for page in set(WRITTEN) - {ROOT / "CHANGELOG.md"}:  # It has each release's own spellings.
         for words in command_lines(page):
             command, rest = root, iter(words)
             for word in rest:

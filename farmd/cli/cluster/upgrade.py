@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl cluster upgrade`: another version of farmd on all nodes, one after the other, under traffic."""
+"""`farmctl upgrade`: another version of farmd on all nodes, one after the other, under traffic."""
 
 from __future__ import annotations
 

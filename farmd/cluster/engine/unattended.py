@@ -55,7 +55,7 @@ the applications that it looks after may hang, too."""
 GRACE_S = 30.0
 """Long enough for a daemon to be restarted or upgraded on a server that is overloaded."""
 FAREWELL_S = 60.0
-"""As `farmctl leave` gives connections by default. Nobody counts them here, so the node waits that long in any case."""
+"""As `farmctl node leave` gives connections by default. Nobody counts them here, so the node always waits so long."""
 _POLL_S = 1.0
 _MOST_ASKED = 64
 """VIPs in one poll, by turns. Each takes 20 us, in which the engine sends no heartbeat."""

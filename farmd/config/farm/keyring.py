@@ -86,10 +86,14 @@ class _Parser:
                 self._line(number, stripped)
         if self._hash_key is None and not self._problems:
             self._problem(
-                0, "there is no hash-key", "Copy the key file of another node, or make one with `farmctl keygen`"
+                0,
+                "there is no hash-key",
+                "Copy the key file of another node, or make one with `farmctl cluster keygen`",
             )
         if not self._keys and not self._problems:
-            self._problem(0, "there is no key", "Copy the key file of another node, or make one with `farmctl keygen`")
+            self._problem(
+                0, "there is no key", "Copy the key file of another node, or make one with `farmctl cluster keygen`"
+            )
         active = self._checked_active()
         if self._problems or self._hash_key is None:
             raise ConfigError(tuple(self._problems))

@@ -30,7 +30,7 @@ _LOST = {
     "sorry_server.*": "a farm has no server of last resort: let each node's web server show the error page",
     "[ul]threshold": "farmd does not limit connections: set the limit in the service",
     "persistence_engine": "farmd places clients by address and port only",
-    "FILE_CHECK": "use `farmctl drain` or `farmctl weight`, or a [[check]] with `sets_weight`",
+    "FILE_CHECK": "use `farmctl drain` or `farmctl node weight`, or a [[check]] with `sets_weight`",
     "regex.*": "the check cannot judge the page in this way: give it a `text` that the page must contain",
 }
 _DIFFERING = {

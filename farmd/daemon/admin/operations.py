@@ -30,7 +30,7 @@ _RESTART = "restart"
 
 @dataclass(frozen=True, slots=True)
 class RemoveBody:
-    """The options of `farmctl remove`."""
+    """The options of `farmctl node remove`."""
 
     force: bool = False
     alone: bool = False

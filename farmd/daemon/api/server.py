@@ -205,7 +205,8 @@ class _Api:
                     caller = Caller(caller.name, AccessRole.CONTROL)
                     step = (
                         f"The cluster's keys are being changed, or {self._backend.name} cannot read its farm.key. "
-                        "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl rekey` on a server"
+                        "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl cluster rekey` "
+                        "on a server"
                     )
             if only and only != await _digest(request):  # The body is read only if the caller has a pass.
                 raise PASS_FOR_ANOTHER_REQUEST.error()

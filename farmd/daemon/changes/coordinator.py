@@ -2,7 +2,7 @@
 """Keeps the cluster's files alike on all servers: carries out commands to change them, and fetches missed changes.
 
 A change is first checked on every server that can be reached, then given to all of them. Each server reads it as after
-`farmctl reload`: a view puts it in force once all members have it. A server that was away asks the others when its
+`farmctl node reload`: a view puts it in force once all members have it. A server that was away asks the others when its
 farmd starts. It owns no buckets until it has the configuration that is in force.
 """
 
@@ -287,7 +287,7 @@ class ChangeCoordinator:
                     self._note_unfit(undo, error.cause, f"this server cannot undo revision {newest.number}: {error}")
 
     def confirm_left_s(self) -> float | None:
-        """How long the newest revision still waits for `farmctl confirm`; None if it does not."""
+        """How long the newest revision still waits for `farmctl cluster confirm`; None if it does not."""
         known = self.archive.newest()
         if known is None or not known.revision.confirm_s:
             return None

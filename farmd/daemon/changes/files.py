@@ -45,7 +45,8 @@ def reloaded(
 ) -> dict[RevisionRank, ClusterFiles]:
     """{the newest revision's rank: the loaded `files`} if their configuration differs from that revision's.
 
-    That is so after `farmctl reload`. Once they are in force, a change based on the revision's files would undo them.
+    That is so after `farmctl node reload`. Once they are in force, a change based on the revision's files would undo
+    them.
     """
     known, here = archive.newest(), configs.newest
     if known is None or not archive.is_installed(known.revision):

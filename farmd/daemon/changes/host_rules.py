@@ -263,7 +263,7 @@ def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
     With another value, farmd would attach a new filter or start a new engine, which ends this server's connections.
     """
     cause = "its value is not the one that farmd runs with, and a change of it ends this server's connections"
-    step = "Write the old value again. To change it, run `farmctl leave` here, edit the file, then restart farmd."
+    step = "Write the old value again. To change it, run `farmctl node leave` here, edit the file, then restart farmd."
     keys = [key for key in ("attach_mode", "pin_dir", "engine_socket") if getattr(edited, key) != getattr(now, key)]
     if wrong := [ValidationError(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:
         raise config_error(wrong, read_text(edited.path), edited.path)

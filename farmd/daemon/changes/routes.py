@@ -114,7 +114,7 @@ class ConfigurationRoutes(Controller):
         self._is_in_force = is_in_force
         self._view = view if is_in_force else _no_view  # Otherwise the view's groups are not those of `config`.
         self._former: list[str] = []
-        """Former members that still know the keys: farm.toml was edited, or `farmctl remove` was cut short."""
+        """Former members that still know the keys: farm.toml was edited, or `farmctl node remove` was cut short."""
         self._began_with = coordinator.newest().rank
         self._has_caught_up = False
 

@@ -41,7 +41,9 @@ from farmd.findings.catalogue.changes import (
 from farmd.findings.catalogue.mirror_changes import MIRROR_CHANGE_HAS_NO_UNDO, STANDBY_MOVE_NEEDS_PRIMARY
 from farmd.revisions.change_lock import has_majority
 
-_PORT_APART = "Change `port` with a `farmctl reload` or `farmctl apply` of its own: farmd then tests the port first"
+_PORT_APART = (
+    "Change `port` with a `farmctl node reload` or `farmctl apply` of its own: farmd then tests the port first"
+)
 _ENDS_MIRROR = {
     Via.APPLY: CHANGE_ENDS_MIRROR,
     Via.RELOAD: CHANGE_ENDS_MIRROR,

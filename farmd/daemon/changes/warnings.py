@@ -41,7 +41,7 @@ def paragraphs(found: Iterable[Finding]) -> str:
 
 
 def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
-    """The warnings that `farmctl diff`, `apply` and `reload` share."""
+    """The warnings that `farmctl apply --dry-run`, `apply` and `reload` share."""
     yield from delivery_warnings(before, after)
     yield from services_warnings(before, after)
     again = needing_new_engine(before, after)
@@ -78,7 +78,7 @@ def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> I
         for node in now.nodes:
             written, weight = now.weights[group.index].get(node.id, 0), view.weights[group.index][node.id]
             if written not in (weight, wanted.get(group.name, {}).get(node.id)):
-                commands.append(f"  farmctl weight {node.name} {weight} --group {group.name}")
+                commands.append(f"  farmctl node weight {node.name} {weight} --group {group.name}")
     if commands:
         yield WEIGHTS_REPLACED(commands="\n".join(commands))
 

@@ -158,7 +158,7 @@ class Departure:
         return self._engine.leaving or (self._task is not None and not self._task.done())
 
     def take_back(self) -> None:
-        """Cancel the departure after `farmctl ready` on this node. This works even if no view names it yet."""
+        """Cancel the departure after `farmctl undrain` on this node. This works even if no view names it yet."""
         if self._task is not None and not self._engine.leaving and self._task.cancel():
             self._task = None
             self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))

@@ -28,7 +28,7 @@ _ROLES = {
 
 def promote_command(name: str, accept: str = "") -> str:
     """The farmctl command that promotes this mirror."""
-    return f"`farmctl promote {name}{f' --accept {accept}' if accept else ''}`"
+    return f"`farmctl node promote {name}{f' --accept {accept}' if accept else ''}`"
 
 
 def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:

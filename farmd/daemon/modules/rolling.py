@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 from dataclasses import dataclass, field, replace
 
@@ -14,7 +13,6 @@ from farmd.balancing.canary import judge_canary, without_statuses
 from farmd.balancing.tallies import Votes
 from farmd.base.clock import boot_id, boot_ns
 from farmd.base.errors import FarmError
-from farmd.base.net.codec import from_json, to_json
 from farmd.client import roll_path
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
@@ -113,7 +111,7 @@ class RollingNode(Controller):
         self._nodes = nodes
         self._script: asyncio.Task[str] | None = None
         self._withdrawn: set[int] = set()
-        self._file = StateFile(config.run_dir / "roll.json", RollLease(), _decode, _encode)
+        self._file = StateFile.of_type(RollLease, config.run_dir / "roll.json", RollLease())
         stored = self._file.read()
         self._lease = stored if stored.boot == boot_id() else RollLease()
         self._apply()
@@ -350,12 +348,3 @@ async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
 
 def _deadline_ns() -> int:
     return boot_ns() + ROLL_LEASE_S * 10**9
-
-
-def _decode(text: str) -> RollLease:
-    lease: RollLease = from_json(RollLease, json.loads(text))
-    return lease
-
-
-def _encode(lease: RollLease) -> str:
-    return json.dumps(to_json(lease))

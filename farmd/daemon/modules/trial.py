@@ -137,7 +137,10 @@ class StandbyTrial(Controller):
             async with asyncio.timeout(_ASK_S):
                 record = self._record
                 if self._pair.tries_standby and record.failure and not record.has_changed(await self._take_stamps()):
-                    return f"it {record.failure} (`farmctl drill {self._supervisor.config.name} --standby` tries again)"
+                    return (
+                        f"it {record.failure} (`farmctl module drill {self._supervisor.config.name} --standby` "
+                        f"tries again)"
+                    )
         return ""
 
     async def primary_stamp(self) -> dict[str, str]:

@@ -122,7 +122,7 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
     """What a person can do so that a node other than `target` serves `group`."""
     config, view = now.config, prediction.view
     if any(module.name == group.name and module.pair is not None for module in config.modules):
-        return f"Its other node must be able to take it over: see `farmctl module show {group.name}` there"
+        return f"Its other node must be able to take it over: see `farmctl status {group.name}` there"
     weighted = [node for node in config.nodes if node.id != target.id and view.weights[group.index][node.id]]
     unavailable: dict[Unavailability, list[str]] = {}
     for node in () if group.name in config.single else weighted:  # A standby is always unavailable.
@@ -130,7 +130,7 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
             unavailable.setdefault(now.report.unavailability(node.id, group.index), []).append(node.name)
     steps = [step.format(listed(unavailable[why])) for why, step in _REMEDIES.items() if why in unavailable]
     if not weighted:
-        steps.append(f"First give another node a weight: `farmctl weight NODE 100 --group {group.name}`")
+        steps.append(f"First give another node a weight: `farmctl node weight NODE 100 --group {group.name}`")
     return ". ".join(steps) or "First start another node, or give one clients again with `farmctl undrain NODE`"
 
 

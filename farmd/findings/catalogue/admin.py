@@ -7,7 +7,7 @@ from farmd.findings.finding import refusal, warning
 NOTIFICATION_FAILED = warning(
     "notification-failed",
     "a message of [notify] was not sent: {cause}",
-    "Fix that, then run `farmctl story test`",
+    "Fix that, then run `farmctl debug notify`",
     events=("story.unsent",),
     runbook="monitoring",
 )
@@ -56,7 +56,7 @@ DRILL_TIMED_OUT = refusal(
     "drill-timed-out",
     "module {module}",
     "after {within_s:g} s {states}",
-    "See `farmctl module log {module}`",
+    "See `farmctl events {module}`",
     runbook="test-failover",
     raises=TimedOut,
 )
@@ -64,12 +64,12 @@ DRILL_NOT_SERVING = refusal(
     "drill-not-ready",
     "module {module}",
     "it serves no clients on {primary}",
-    "A drill needs a module that serves: see `farmctl --node {primary} module show {module}`",
+    "A drill needs a module that serves: see `farmctl --node {primary} status {module}`",
     runbook="test-failover",
 )
 DRILL_NO_STANDBY = DRILL_NOT_SERVING.variant(
     text="it is not protected now: {states}",
-    remedy="A drill needs PRIM and SECOND, both Ready: see `farmctl module list`",
+    remedy="A drill needs a primary and a standby, both Ready: see `farmctl status --verbose`",
 )
 DRILL_NOT_TIMED = refusal(
     "drill-not-timed",
@@ -121,7 +121,7 @@ TOO_MANY_PLANNED = refusal(
 )
 NOT_PLANNED = refusal("not-planned", "this command", "it is not planned any more", "See the overview", raises=NotFound)
 NO_SUCH_STORY = refusal(
-    "no-such-story", "story {story}", "there is no such story", "See `farmctl story`", raises=NotFound
+    "no-such-story", "story {story}", "there is no such story", "See `farmctl why`", raises=NotFound
 )
 NOTIFY_NOT_CONFIGURED = refusal(
     "notify-not-configured",

@@ -6,10 +6,13 @@ from farmd.findings.catalogue.replica import SEE_LOG
 from farmd.findings.finding import Severity, error, refusal, warning
 
 AGENT_STOPPED = refusal(
-    "agent-stopped", "the command", "this node was stopped meanwhile", "See `farmctl mirror status` on both nodes"
+    "agent-stopped", "the command", "this node was stopped meanwhile", "See `farmctl status --verbose` on both nodes"
 )
 AGENT_DOES_NOT_RUN = AGENT_STOPPED.variant(
-    about="the mirror's agent", text="it does not run", remedy="See `farmctl mirror status`", raises=DaemonUnreachable
+    about="the mirror's agent",
+    text="it does not run",
+    remedy="See `farmctl status --verbose`",
+    raises=DaemonUnreachable,
 )
 UNKNOWN_CALL = refusal(
     "unknown-call", "the mirror's agent", "it does not know {what}", "Restart the mirror on this node", raises=FarmError
@@ -18,7 +21,7 @@ COMMAND_TIMED_OUT = refusal(
     "command-timed-out",
     "{command}",
     "it is not done after {timeout_s:g} s{trouble:? ({trouble})}",
-    "See `farmctl mirror status`",
+    "See `farmctl status --verbose`",
     raises=TimedOut,
 )
 PREPARATION_TIMED_OUT = COMMAND_TIMED_OUT.variant(
@@ -49,7 +52,7 @@ PROMOTION_AWAITS_ARBITER = ARBITER_UNREACHABLE.variant(
 PROMOTION_WITHOUT_ARBITER = ARBITER_UNREACHABLE.variant(
     about="promote",
     text="this node {fault}",
-    remedy="Fix that, and see `farmctl mirror status` on both nodes before you try again. Nothing was changed",
+    remedy="Fix that, and see `farmctl status --verbose` on both nodes before you try again. Nothing was changed",
     raises=Refused,
 )
 REGISTER_FILE_UNREADABLE = refusal(
@@ -116,7 +119,7 @@ REPLICA_UNREADABLE = refusal(
     "replica-unreadable",
     "{verb}",
     "{cause}, so this replica cannot be read",
-    "`farmctl mirror status` says how to go on",
+    "`farmctl status --verbose` says how to go on",
     runbook="disk-failed",
 )
 DIRECTORY_IN_USE = refusal(
@@ -126,7 +129,7 @@ DIRECTORY_IN_USE = refusal(
     "Stop or detach them first; with --force they get errors on their open files",
 )
 PEER_NOT_CONNECTED = refusal(
-    "peer-not-connected", "{command}", "the peer is not connected", "See `farmctl mirror status`", raises=PeerError
+    "peer-not-connected", "{command}", "the peer is not connected", "See `farmctl status --verbose`", raises=PeerError
 )
 PEER_BARRED = PEER_NOT_CONNECTED.variant(about="peer {address}", text="{cause}")
 PEER_NOT_REACHED = PEER_BARRED.variant(
@@ -146,7 +149,7 @@ UNMOUNTED = refusal(
     "not-mounted", "the mirror's file system", "somebody unmounted it", "Promote this node again", raises=KernelError
 )
 NOT_MOUNTED = UNMOUNTED.variant(
-    about="the mirror's directory", text="it is not mounted", remedy="See `farmctl mirror status`"
+    about="the mirror's directory", text="it is not mounted", remedy="See `farmctl status --verbose`"
 )
 UNMOUNTED_IN_CHECKPOINT = UNMOUNTED.variant(
     about="the checkpoint", text="the mirror was unmounted meanwhile", remedy=SEE_LOG
@@ -164,13 +167,18 @@ RESYNC_INCOMPLETE = refusal(
     "resync-incomplete", "resync", "{cause}", "{remedy}", runbook="resync-stuck", raises=FarmError
 )
 PEER_FAILED = refusal(
-    "peer-failed", "the peer", "{cause}", "See `farmctl mirror status` there", runbook="resync-stuck", raises=PeerError
+    "peer-failed",
+    "the peer",
+    "{cause}",
+    "See `farmctl status --verbose` there",
+    runbook="resync-stuck",
+    raises=PeerError,
 )
 NOT_RECEIVING = refusal(
     "not-receiving",
     "the stream",
     "this node does not receive any more",
-    "See `farmctl mirror status`",
+    "See `farmctl status --verbose`",
     raises=FarmError,
 )
 CLONE_NOT_IN_SYNC = refusal(
@@ -269,7 +277,7 @@ DISK_HANGS = error(
     "disk-hangs",
     "{cause}",
     "See `dmesg`. After {limit_s:g} s this node hands over to node {other} by itself. To do that now, run "
-    "`farmctl mirror swap {mirror} --force` here",
+    "`farmctl switchover {mirror} --force` here",
     runbook="disk-failed",
     events=("mirror.disk-hangs",),
 )
@@ -289,7 +297,7 @@ DATA_PATH_HANGS = RECEIVER_HANGS.variant(
     remedy="See whether the disk of {folder} hangs (`dmesg`)",
 )
 PEER_DISK_HANGS = RECEIVER_HANGS.variant(
-    text="the disk of node {other} hangs", remedy="See `farmctl mirror status {mirror}` there"
+    text="the disk of node {other} hangs", remedy="See `farmctl status {mirror}` there"
 )
 
 DISK_FAILED = warning(
@@ -307,7 +315,7 @@ DISK_FAILED_IN_RESYNC = DISK_FAILED.variant(
 REPLICA_UNWRITABLE = warning("replica-unwritable", "{cause}", "", runbook="disk-failed")
 PEER_REPLICA_UNWRITABLE = REPLICA_UNWRITABLE.variant(
     text="the file system of node {other} takes no changes, so that node cannot take over",
-    remedy="`farmctl mirror status {mirror}` there says how to fix it",
+    remedy="`farmctl status {mirror}` there says how to fix it",
 )
 
 REPLICA_FULL = warning(

@@ -7,7 +7,7 @@ from farmd.findings.finding import Severity, error, warning
 _SETTLED_S = 4.0
 """A routing daemon follows a change within this time."""
 _LOGGED = "bgp.trouble"
-_COMPARE = "Compare its configuration with what `farmctl bgp {kind}` prints"
+_COMPARE = "Compare its configuration with what `farmctl node bgp {kind}` prints"
 
 BGP_CANNOT_ANNOUNCE = error(
     "bgp-cannot-announce",

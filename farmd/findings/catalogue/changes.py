@@ -16,7 +16,7 @@ TOO_FEW_VOTERS_LEFT = refusal(
     "change-loses-quorum",
     "this change",
     "without {gone} too few voters are left: a majority of them must agree to the change",
-    "Remove running servers one at a time, with `farmctl remove`. For servers that are gone for good or never "
+    "Remove running servers one at a time, with `farmctl node remove`. For servers that are gone for good or never "
     "existed, add --alone to `farmctl apply` or `remove`",
     runbook="add-remove-node",
 )
@@ -32,7 +32,7 @@ NEW_VOTERS_AWAY = TOO_FEW_VOTERS_LEFT.variant(
 AGREEING_VOTERS_AWAY = TOO_FEW_VOTERS_LEFT.variant(
     text="without {away}, no majority of the voters can agree: a server that is removed or gets another number "
     "({unasked}) has no vote in that",
-    remedy="Bring {away} back first. `farmctl replace NODE` replaces a lost server",
+    remedy="Bring {away} back first. `farmctl node replace NODE` replaces a lost server",
 )
 RESTART_LOSES_QUORUM = TOO_FEW_VOTERS_LEFT.variant(
     text="{names} would leave the farm and join again, and without {away} nobody would serve meanwhile",
@@ -56,7 +56,7 @@ EDIT_DROPS_MEMBER = refusal(
     "unapplied-edit",
     "{path}",
     "it has an edit that nobody has applied. That edit would put {gone} out of the farm",
-    "`farmctl remove NODE` takes a member out",
+    "`farmctl node remove NODE` takes a member out",
     runbook="change-config",
 )
 EDIT_MAKES_WITNESS = EDIT_DROPS_MEMBER.variant(
@@ -69,12 +69,13 @@ EDIT_ENDS_MIRROR = EDIT_DROPS_MEMBER.variant(
 )
 EDIT_LEAVES_FARM = EDIT_DROPS_MEMBER.variant(
     text="it has an edit that nobody has applied. That edit would take this server out of its farm",
-    remedy="If you mean it, make the edit again, and see `farmctl diff`",
+    remedy="If you mean it, make the edit again, and see `farmctl apply --dry-run`",
 )
 EDIT_HAS_OTHER_KEY = EDIT_DROPS_MEMBER.variant(
     about="{key_file}",
     text="it has a key that nobody has applied. With that key this server could not talk to the others",
-    remedy="If the others have that key, put it back and run `farmctl reload`; otherwise run `farmctl rekey`",
+    remedy="If the others have that key, put it back and run `farmctl node reload`; otherwise run "
+    "`farmctl cluster rekey`",
 )
 EDIT_NOT_APPLIED = refusal(
     "edit-not-applied",
@@ -99,28 +100,28 @@ MEMBER_DROPPED = refusal(
     "member-dropped",
     "{path}",
     "it does not name {gone}, which would be out of the farm at once",
-    "Name all members; `farmctl remove NODE` takes one out",
+    "Name all members; `farmctl node remove NODE` takes one out",
     runbook="add-remove-node",
 )
 MEMBER_WAS_REMOVED = refusal(
     "member-was-removed",
     "farm.toml",
     "it names {names}, which an earlier change has taken out of the cluster",
-    "Take that [[member]] out, and run `farmctl rekey`. To have the server back instead, add --alone",
+    "Take that [[member]] out, and run `farmctl cluster rekey`. To have the server back instead, add --alone",
     runbook="add-remove-node",
 )
 NODE_HAS_REPLICA = refusal(
     "node-has-replica",
     "node {node}",
     "module {module} has a replica of its data there",
-    "Remove that module first. Or, if {node} is lost, run `farmctl replace {node}`",
+    "Remove that module first. Or, if {node} is lost, run `farmctl node replace {node}`",
     runbook="add-remove-node",
 )
 KEY_NOT_IN_USE = refusal(
     "key-not-in-use",
     "{key_file}",
     "the servers use another key now. They would lose contact during the change, and reset connections",
-    "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl rekey`",
+    "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl cluster rekey`",
     runbook="keys-exposed",
 )
 KEY_NOT_SHARED = KEY_NOT_IN_USE.variant(
@@ -130,7 +131,7 @@ CHANGE_RESETS_CONNECTIONS = refusal(
     "change-resets-connections",
     "{path}",
     "this node would leave the farm and join again, which resets its connections",
-    "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl diff` and `farmctl apply`",
+    "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl apply --dry-run` and `farmctl apply`",
     runbook="change-config",
 )
 WITNESS_HAS_CLIENTS = CHANGE_RESETS_CONNECTIONS.variant(
@@ -147,7 +148,7 @@ FARM_REMOVED_FROM_FILE = refusal(
     "farm-removed-from-file",
     "{path}",
     "it names no farm any more, and this server is in one",
-    "To take this server out of the farm, run `farmctl leave`, then move the file away",
+    "To take this server out of the farm, run `farmctl node leave`, then move the file away",
 )
 RUN_DIRECTORY_READ_ONLY = refusal(
     "run-directory-read-only",
@@ -168,8 +169,9 @@ ONLY_MEMBERS_DIFFER = refusal(
     "nothing-to-roll-back",
     "revision {number}",
     "it differs only in servers, their names or their addresses, and a rollback leaves those as they are",
-    "If the change waits for `farmctl confirm`, run that first. Correct a name or an address in farm.toml, and run "
-    "`farmctl apply`. `farmctl remove NODE` takes a server out",
+    "If the change waits for `farmctl cluster confirm`, run that first. Correct a name or an address in "
+    "farm.toml, and run "
+    "`farmctl apply`. `farmctl node remove NODE` takes a server out",
 )
 ONLY_KEYS_DIFFER = ONLY_MEMBERS_DIFFER.variant(
     text="it differs only in its keys, and a rollback leaves those as they are",
@@ -247,8 +249,8 @@ VIP_UNFILTERED = refusal(
     "VIP {vip}",
     "{me} has this VIP's network on {card}, but the filter is on {filtered}, so clients that come by {card} get no "
     "answer",
-    'Name "{card}" in `interfaces` below [node] in farm.toml on {me}, beside {filtered}, and run `farmctl reload`. '
-    "Do the same on the other nodes",
+    'Name "{card}" in `interfaces` below [node] in farm.toml on {me}, beside {filtered}, and run '
+    "`farmctl node reload`. Do the same on the other nodes",
     raises=KernelError,
 )
 ADDRESS_MISSING = refusal(
@@ -293,7 +295,7 @@ FORMER_MIRROR_EXISTS = refusal(
     "former-mirror-exists",
     "module {module}",
     "{server} still has an earlier mirror of this name",
-    "Try again when `farmctl mirror status` on {server} no longer lists it. farmd removes the mirror of a removed "
+    "Try again when `farmctl status --verbose` on {server} no longer lists it. farmd removes the mirror of a removed "
     "module by itself; if this persists, see `farmctl events` there",
 )
 NOT_A_REPLICA_NODE = refusal(
@@ -335,7 +337,7 @@ NODES_REJOIN = warning(
 NODES_LEAVE = warning(
     "change-removes-nodes",
     "These nodes leave the farm at once, so their connections are reset: {nodes:,}",
-    "`farmctl remove NODE` lets the connections end first",
+    "`farmctl node remove NODE` lets the connections end first",
 )
 DRAIN_DEADLINE_SHORTER = warning(
     "change-shortens-drain",
@@ -349,13 +351,13 @@ NEW_VIP_NEEDS_ROUTER = warning(
 SERVING_ENDS = warning("change-ends-serving", "Nobody will serve this any more, and its connections end: {ended:,}", "")
 WEIGHTS_REPLACED = warning(
     "change-replaces-weights",
-    "This replaces weights from `farmctl weight`. No undo restores them; these commands do:",
+    "This replaces weights from `farmctl node weight`. No undo restores them; these commands do:",
     "{commands}",
 )
 NODE_TABLE_NOT_IN_FORCE = warning(
     "node-table-edited",
     "[node] has changed on {me}: {keys:,}. That is not in force",
-    "`farmctl reload` on that server is the command for a change of [node]",
+    "`farmctl node reload` on that server is the command for a change of [node]",
 )
 NODE_TABLE_APPLIED = NODE_TABLE_NOT_IN_FORCE.variant(
     text="[node] has changed on {me}: {keys:,}. That comes into force with this change, and no undo takes it back"

@@ -23,7 +23,8 @@ ANSWER_LOST = refusal(
     "answer-lost", "socket {socket}", "the connection failed ({cause})", NO_SOCKET.remedy, raises=AnswerLost
 )
 REMEDY_IN_LAB = (
-    "If farmd has ended, as after `farmctl leave`, run `farmctl lab start --name {lab} {host}`: a lab has no systemd"
+    "If farmd has ended, as after `farmctl node leave`, run `farmctl lab start --name {lab} {host}`: a lab "
+    "has no systemd"
 )
 FARMD_TIMED_OUT = refusal(
     "farmd-timed-out",

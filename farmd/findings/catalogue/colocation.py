@@ -6,7 +6,7 @@ from farmd.findings.finding import error
 MODULES_APART = error(
     "modules-apart",
     "module {module} runs on this node, but {followed}, which it follows, runs on {primary}",
-    "`farmctl --node {primary} module status {module}` says whether it can run there. "
+    "`farmctl --node {primary} status {module}` says whether it can run there. "
     "To bring {followed} here instead, run `farmctl switchover {followed}` on {primary}",
     runbook="follow-module",
 )

@@ -5,7 +5,7 @@ from farmd.findings.finding import Severity, error, warning
 
 SAVED_EDIT_REMEDY = (
     "That copy may lack later changes. Copy only the lines that you still want from it, and delete it. "
-    "Then check with `farmctl diff`, and {verb} again"
+    "Then check with `farmctl apply --dry-run`, and {verb} again"
 )
 _PORT_FIRST = "First finish the change of `port`, or give it up: see the warning about that port"
 
@@ -16,7 +16,7 @@ CONFIG_DIFFERS = error(
     "{me} has a different configuration than the one in force: it takes no new clients",
     "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. Unless this server "
     "was removed, copy farm.toml and the key from {sources:,}, but keep this server's own [node] table. "
-    "Then run `farmctl reload`",
+    "Then run `farmctl node reload`",
     runbook="config-stuck",
 )
 CONFIG_DIFFERS_IN_PORT = CONFIG_DIFFERS.variant(remedy=_PORT_FIRST)
@@ -31,7 +31,7 @@ CONFIG_PENDING = warning(
     "config-pending",
     _PENDING + "other nodes have a different one",
     "Run `farmctl apply` on {first}; it copies farm.toml and the key to {older:,}. If you have done that, see "
-    "`farmctl status` on those. To take the edit back instead, correct the file and run `farmctl reload` on each "
+    "`farmctl status` on those. To take the edit back instead, correct the file and run `farmctl node reload` on each "
     "server that has read it",
     runbook="config-stuck",
 )
@@ -67,13 +67,13 @@ EDIT_PUT_ASIDE = warning(
 CHANGE_UNCONFIRMED = warning(
     "change-unconfirmed",
     "farmd undoes the last change of the configuration in {left_s} s",
-    "Keep it with `farmctl confirm`, or take it back now with `farmctl rollback`",
+    "Keep it with `farmctl cluster confirm`, or take it back now with `farmctl rollback`",
     action="confirm",
     runbook="config-stuck",
 )
 CHANGE_UNCONFIRMED_STAYS = CHANGE_UNCONFIRMED.variant(
     text="the last change of the configuration waits {left_s} s more for its confirmation",
-    remedy="Run `farmctl confirm`: new names, addresses and keys stay in any case",
+    remedy="Run `farmctl cluster confirm`: new names, addresses and keys stay in any case",
 )
 UNDO_STUCK = error(
     "undo-stuck",
@@ -95,9 +95,9 @@ UNDO_STUCK_HERE = UNDO_STUCK.variant(
 KEYS_DIFFER = error(
     "keys-differ",
     "this server or another one is out of the cluster: {cause}",
-    "If the others work together without this server, run `farmctl leave` here and move farm.toml away. "
+    "If the others work together without this server, run `farmctl node leave` here and move farm.toml away. "
     "Then run here the line that `farmctl invite` prints on a member. "
-    "If only the other server was away while the keys changed, run `farmctl replace` with its name",
+    "If only the other server was away while the keys changed, run `farmctl node replace` with its name",
     runbook="old-node-returns",
 )
 CERTIFICATE_MISMATCH = error(
@@ -110,13 +110,13 @@ CERTIFICATE_MISMATCH = error(
 REKEY_UNFINISHED = warning(
     "rekey-unfinished",
     "a change of the cluster's keys is unfinished: the old keys still work",
-    "If `farmctl remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl rekey`",
+    "If `farmctl node remove`, `replace` or `rekey` still runs, wait. Otherwise run `farmctl cluster rekey`",
     runbook="keys-exposed",
 )
 KEYS_EXPOSED = warning(
     "keys-exposed",
     "farm.toml no longer has {former}, which may still know the cluster's keys",
-    "Run `farmctl rekey`",
+    "Run `farmctl cluster rekey`",
     runbook="keys-exposed",
 )
 KEY_FILE_MISSING = warning(
@@ -129,12 +129,12 @@ _ENDS = "ends {days:?in {days} days}{has_ended:?now, or has ended}"
 AUTHORITY_EXPIRES = warning(
     "authority-expires",
     f"the certificate of the cluster's authority {_ENDS}; then servers refuse each other's commands",
-    "Run `farmctl rekey`",
+    "Run `farmctl cluster rekey`",
     runbook="console",
 )
 CONSOLE_CERTIFICATE_EXPIRES = warning(
     "console-certificate-expires",
     f"the certificate that this server's console shows to browsers that use a host name {_ENDS}",
-    "Give it another one with `farmctl certificate`",
+    "Give it another one with `farmctl cluster certificate`",
     runbook="console",
 )

@@ -114,7 +114,8 @@ REMOVAL_LEAVES_MIXTURE = refusal(
     "mirror {mirror}",
     "this replica is half-synced, so its files may be a mixture of old and new ones",
     "Run `farmctl mirror start {mirror}`, and let a resync from the other node end. "
-    "{has_snapshot:?If that node is lost, `farmctl promote {mirror} --accept stale` then restores this replica's last "
+    "{has_snapshot:?If that node is lost, `farmctl node promote {mirror} --accept stale` then restores this "
+    "replica's last "
     "consistent state. }If you do not need these files, use --force",
 )
 IMAGE_NOT_FILLED = refusal(
@@ -173,7 +174,7 @@ DIRECTORIES_NOT_JOINED = DIRECTORY_NOT_MOUNTED.variant(
 IMAGE_NOT_MOUNTED = DIRECTORY_NOT_MOUNTED.variant(
     text="the file system in it cannot be mounted ({cause})",
     remedy="See the kernel's log. `e2fsck -fn` on {file} shows more and changes nothing; "
-    "that file is in this node's replica, whose path `farmctl mirror status` names",
+    "that file is in this node's replica, whose path `farmctl status --verbose` names",
 )
 NO_LOOP_DEVICES = DIRECTORY_NOT_MOUNTED.variant(
     about="the image's loop device", text="it cannot be set up ({cause})", remedy="Run `modprobe loop`"

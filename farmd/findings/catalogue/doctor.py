@@ -189,12 +189,12 @@ HEARTBEAT_PORT_UNUSABLE = error(
     "heartbeat-port-unusable", "{place} cannot be used: {why}", "Run the doctor, and farmd, as root"
 )
 FIREWALL_LACKS_RULES = warning(
-    "firewall-lacks-rules", "{firewall} has no rule for {ports}", "Run `farmctl firewall --open`"
+    "firewall-lacks-rules", "{firewall} has no rule for {ports}", "Run `farmctl node firewall --open`"
 )
 KEY_FILE_MISSING = error(
     "key-file-not-found",
     "{path} does not exist",
-    "Copy it from another member, or for a new farm: farmctl keygen {path}",
+    "Copy it from another member, or for a new farm: farmctl cluster keygen {path}",
 )
 KEY_FILE_READABLE = error(
     "key-file-readable", "{path} has mode {mode:04o}: others can read it", "chmod 600 {path}", runbook="keys-exposed"
@@ -243,13 +243,13 @@ MIRROR_GUARD_MOUNT_FAILED = error(
 MIRROR_NOT_SERVING = error(
     "mirror-not-serving",
     "mirror {mirror}: {why}",
-    "See `farmctl mirror status {mirror}` on both nodes",
+    "See `farmctl status {mirror}` on both nodes",
     runbook="no-primary",
 )
 MIRROR_ONE_REPLICA = warning(
     "mirror-one-copy",
     "mirror {mirror} has only one current replica: {why}",
-    "See `farmctl mirror status {mirror}` on both nodes",
+    "See `farmctl status {mirror}` on both nodes",
     runbook="resync-stuck",
 )
 

@@ -34,7 +34,7 @@ HEARTBEAT_FLOOD = warning(
 PEER_HAS_OTHER_KEY = warning(
     "peer-has-other-key",
     "{peer} ({address}), or somebody with its address, uses another farm.key: it is ignored",
-    "If this persists, copy the right file over the wrong one, and run `farmctl reload` there",
+    "If this persists, copy the right file over the wrong one, and run `farmctl node reload` there",
     runbook="node-lost",
 )
 PEER_MISNUMBERED = warning(
@@ -53,7 +53,7 @@ FRAMES_DIVERTED = warning(
 HEARTBEAT_PORT_CLOSED = warning(
     "heartbeat-port-closed",
     "no heartbeat of {peers} reaches UDP port {port} of this node, so they come in broadcast frames",
-    "Run `farmctl firewall --open` on both nodes; if that finds nothing to open, see `nft list ruleset`. Do that "
+    "Run `farmctl node firewall --open` on both nodes; if that finds nothing to open, see `nft list ruleset`. Do that "
     "before you add a tiebreaker or a third node",
     action="firewall",
     runbook="firewall",
@@ -73,7 +73,7 @@ NEW_PORT_SILENT = warning(
 NEW_PORT_IN_USE = warning(
     "new-port-in-use",
     "the new farm.toml is not in force: {me} cannot open UDP port {port} ({cause})",
-    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl reload` on that server. " + _WAY_BACK,
+    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl node reload` on that server. " + _WAY_BACK,
     runbook="config-stuck",
 )
 
@@ -98,7 +98,7 @@ FARM_RENAMED = refusal(
     "farm-renamed",
     "farm {farm}",
     "it cannot be called {new_name} while it serves",
-    'Write `name = "{farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run `farmctl leave '
+    'Write `name = "{farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run `farmctl node leave '
     "--force --within 1` on each server that is still in {farm}. 2. Only then write the new name there, and "
     "restart farmd. 3. Wait until `farmctl status` says healthy. `rollback` cannot go back past a new name: edit "
     "farm.toml and apply it instead",

@@ -180,13 +180,13 @@ DATA_DIRECTORY_MISSING = NO_DIRECTORY_TO_MIRROR.variant(
     raises=BadRequest,
 )
 NO_MODULE_IN_FOLDER = NO_SUCH_MODULE.variant(
-    text="there is no such module in {folder}", remedy="See `farmctl module list`"
+    text="there is no such module in {folder}", remedy="See `farmctl status --verbose`"
 )
 NO_EARLIER_VERSION = refusal(
     "no-earlier-module",
     "module {module}",
     "no earlier version of it is kept",
-    "See `farmctl module list`",
+    "See `farmctl status --verbose`",
     raises=NotFound,
 )
 

@@ -33,7 +33,8 @@ API_PORT_SILENT = refusal(
     "peer-api-unreachable",
     "server {address}",
     "TCP port {port} does not answer ({cause})",
-    "Check the address, see `systemctl status farm-web` there, and let the port through: `farmctl firewall --open`, "
+    "Check the address, see `systemctl status farm-web` there, and let the port through: "
+    "`farmctl node firewall --open`, "
     "with `--from ADDRESS` if this server is in another network",
     raises=PeerError,
 )
@@ -77,7 +78,7 @@ HAS_CLUSTER = refusal(
     "has-a-cluster",
     "this server",
     "it has a cluster already: {path} exists",
-    "See `farmctl status`; `farmctl invite` lets the next server in. To start over: `farmctl leave`, then move "
+    "See `farmctl status`; `farmctl invite` lets the next server in. To start over: `farmctl node leave`, then move "
     "{path} away",
 )
 VIP_ANSWERS = VIP_TAKEN.variant(

@@ -75,7 +75,11 @@ DOCTOR_FAILED = refusal(
     raises=Unhealthy,
 )
 MIRRORS_NOT_IN_SYNC = refusal(
-    "mirror-unhealthy", "mirror", "not in sync: {cause}", "See `farmctl mirror status` on both nodes", raises=Unhealthy
+    "mirror-unhealthy",
+    "mirror",
+    "not in sync: {cause}",
+    "See `farmctl status --verbose` on both nodes",
+    raises=Unhealthy,
 )
 MIRROR_DISKS_UNHEALTHY = MIRRORS_NOT_IN_SYNC.variant(
     text="{mirrors:,}: a disk has trouble, or `verify` has found differences", remedy="See the line `trouble` above"

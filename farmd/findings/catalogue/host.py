@@ -7,7 +7,8 @@ from farmd.findings.finding import error, refusal, warning
 # ---- firewalls ----
 
 _OPEN = (
-    "Run `farmctl firewall --open` on {server}. If that finds nothing to open, see `nft list ruleset` there: clients "
+    "Run `farmctl node firewall --open` on {server}. If that finds nothing to open, see `nft list ruleset` "
+    "there: clients "
     "and the other servers must get in. If NAT passes that port on, accept `ct status dnat` in the chains `input` "
     "and `forward`"
 )
@@ -24,7 +25,7 @@ PORT_REJECTS = PORT_CLOSED.variant(
 MIRROR_PORT_CLOSED = error(
     "mirror-port-blocked",
     "the mirror of {module} cannot connect anew: {me} does not reach TCP port {port} of {peer}",
-    "Open that port between the two servers: run `farmctl firewall --open` on both",
+    "Open that port between the two servers: run `farmctl node firewall --open` on both",
     action="firewall",
     runbook="firewall",
 )
@@ -37,7 +38,7 @@ FIREWALL_FAILED = refusal(
     "firewall-failed",
     "{program}",
     "{why}",
-    "As root on that server, run `farmctl firewall`: it lists the ports and the commands that open them",
+    "As root on that server, run `farmctl node firewall`: it lists the ports and the commands that open them",
     raises=KernelError,
 )
 NFT_NOT_LASTING = warning(
@@ -49,7 +50,8 @@ NFT_NOT_LASTING = warning(
 # ---- joining ----
 
 _OPEN_FOR_NEW = (
-    "Run `farmctl firewall --open --from {own}` on {address}, and `farmctl firewall --open --from {address}` on {own}"
+    "Run `farmctl node firewall --open --from {own}` on {address}, and "
+    "`farmctl node firewall --open --from {address}` on {own}"
 )
 JOIN_TCP_CLOSED = refusal(
     "join-port-closed",

@@ -12,7 +12,7 @@ NOT_AN_API_URL = refusal(
     raises=BadRequest,
 )
 NOT_A_TOKEN = refusal(
-    "api-token-invalid",
+    "api-token-malformed",
     "the API's token",
     "it has spaces or other characters that no token has",
     "Give only the last word of what `farmctl user token` has printed",

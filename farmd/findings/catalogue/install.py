@@ -17,7 +17,7 @@ IS_INSTALLED_COPY = refusal(
     "already-installed",
     "this farmctl",
     "it is the installed one, in {home}",
-    "Run the farmctl of the new version by its path, such as `~/.local/bin/farmctl install`",
+    "Run the farmctl of the new version by its path, such as `~/.local/bin/farmctl node install`",
 )
 NOT_INSTALLED = refusal(
     "not-installed", "farmd", "it is not installed on this server", "To delete what it has left, add --purge"

@@ -22,13 +22,13 @@ FILTER_BYPASSED = error(
     "filter-bypassed",
     "frames reach {me} by {interface} unseen by the filter, so it might answer other nodes' clients. "
     "It takes no clients that another node can serve",
-    'Set `attach_mode = "auto"` in farm.toml here, and run `farmctl reload`. If it is set, see `bpftool net`',
+    'Set `attach_mode = "auto"` in farm.toml here, and run `farmctl node reload`. If it is set, see `bpftool net`',
     runbook="node-unhealthy",
 )
 NATIVE_MODE_UNFIT = warning(
     "native-mode-unfit",
     "{interface} is in native mode, in which clients may be dropped: {cause}",
-    'Run `farmctl leave`, set `attach_mode = "auto"` in farm.toml, and restart farmd',
+    'Run `farmctl node leave`, set `attach_mode = "auto"` in farm.toml, and restart farmd',
 )
 
 # ---- loading the filter ----

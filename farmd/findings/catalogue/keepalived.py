@@ -100,7 +100,7 @@ REHEARSAL_UNREADY = refusal(
     "rehearsal-refused",
     "module {module}",
     "it has no owner, or no standby that could take it over",
-    "Nothing was moved. See `farmctl module status {module} --node all`",
+    "Nothing was moved. See `farmctl status {module} --node all`",
     runbook=_PAGE,
 )
 NOTHING_TO_REHEARSE = REHEARSAL_UNREADY.variant(
@@ -119,5 +119,5 @@ REHEARSAL_LOSES = refusal(
 REHEARSAL_STUCK = REHEARSAL_LOSES.variant(
     about="module {module}",
     text="it did not move to {node}",
-    remedy="See `farmctl module status {module} --node all`, and whether a hook has stopped its service",
+    remedy="See `farmctl status {module} --node all`, and whether a hook has stopped its service",
 )

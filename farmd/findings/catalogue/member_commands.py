@@ -80,12 +80,12 @@ UNSERVED_AFTER_UNDO = refusal(
     "{action}",
     "if nobody confirms the last change of the configuration, farmd undoes it. Then no node would serve group "
     "{group}, as the others are drained, away or have weight 0",
-    "First run `farmctl confirm`, or `farmctl rollback`{may_force:?, or use --force}",
+    "First run `farmctl cluster confirm`, or `farmctl rollback`{may_force:?, or use --force}",
     runbook="change-config",
 )
 """Release 80bd2e1d's `drain-before-shutdown` looks for the words "farmd undoes it"."""
 LEAVE_CALLED_OFF = refusal(
-    "leave-called-off", "leave of {me}", "somebody has run `farmctl ready`", "If it should leave, run this again"
+    "leave-called-off", "leave of {me}", "somebody has run `farmctl undrain`", "If it should leave, run this again"
 )
 """Release 80bd2e1d's `drain-before-shutdown` looks for this text."""
 WOULD_LOSE_QUORUM = refusal(
@@ -119,17 +119,17 @@ ALREADY_A_MEMBER = refusal(
     "the new server",
     "{node} with {address} is a member already",
     "Give the new server another name (`hostnamectl hostname NAME`) or address; if {node} is lost, run `farmctl "
-    "replace {node}` on a member",
+    "node replace {node}` on a member",
     runbook="join-fails",
 )
 CLUSTER_FULL = refusal(
-    "cluster-full", "{name}", "a cluster has room for {most} servers", "First run `farmctl remove NODE`"
+    "cluster-full", "{name}", "a cluster has room for {most} servers", "First run `farmctl node remove NODE`"
 )
 NO_VOTE_FOR_OLD_KEYS = refusal(
     "no-vote-for-old-keys",
     "this server",
     "the cluster has newer keys, so this server is out and gets no vote",
-    "Let it join again: see `farmctl replace`. If both servers say so, delete the vote in the store",
+    "Let it join again: see `farmctl node replace`. If both servers say so, delete the vote in the store",
     runbook="old-node-returns",
 )
 TIEBREAKER_UNUSABLE = refusal(

@@ -11,7 +11,8 @@ FARM_NOT_STARTED = error(
     "a new farm serves as soon as all its servers have started; not heard yet: {unheard:,}",
     "If the farm runs already, add {me} there first: put its [[member]] into farm.toml on a server that serves, and "
     "run `farmctl apply` there. If the farm is new, start farmd on all servers. To begin without one, take it out of "
-    "farm.toml on the others, and run `farmctl reload` on each. After `farmctl restore`, run `farmctl recover`",
+    "farm.toml on the others, and run `farmctl node reload` on each. After `farmctl cluster restore`, run "
+    "`farmctl recover`",
     runbook="join-fails",
 )
 
@@ -77,7 +78,7 @@ NODE_LEFT = warning(
     "node-left",
     "{node} has left the farm: by a command, at a shutdown, or because its farmd had stopped",
     "It comes back when it boots, or with `farmctl undrain {node}`"
-    "{is_spare:?. To do without it: farmctl remove {node}}",
+    "{is_spare:?. To do without it: farmctl node remove {node}}",
     runbook="node-lost",
 )
 NODE_UNHEARD = warning(
@@ -125,8 +126,8 @@ NODE_CLONED = warning(
 NODE_REMOVED = error(
     "node-removed",
     "this server is out of the cluster, which has newer keys: it serves nobody",
-    "To join again, run `farmctl leave` here, wait a minute, and move farm.toml away. Then run the line that "
-    "`farmctl invite` or `farmctl replace` prints on a member. To stay out, run `farmctl uninstall --purge`",
+    "To join again, run `farmctl node leave` here, wait a minute, and move farm.toml away. Then run the line that "
+    "`farmctl invite` or `farmctl node replace` prints on a member. To stay out, run `farmctl node uninstall --purge`",
     runbook="old-node-returns",
     explains_all=True,
     events=("cluster.locked-out",),
@@ -152,7 +153,7 @@ NO_SPARE_VOTE = warning(
     "no-spare-vote",
     "the farm lacks the vote of {away}: if one more voter fails, all servers stop serving",
     "Start the missing servers, or run `farmctl undrain NODE` for one that has left. "
-    "`farmctl remove NODE` takes out a member that does not exist",
+    "`farmctl node remove NODE` takes out a member that does not exist",
     runbook="node-lost",
     nodes_in="away",
 )
@@ -166,7 +167,7 @@ ONE_VOTER = warning(
     action="voters",
 )
 ONE_VOTER_OF_TWO = ONE_VOTER.variant(
-    remedy="Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl tiebreaker`"
+    remedy="Take `voters` out of farm.toml, and run `farmctl apply`. Then see `farmctl cluster tiebreaker`"
 )
 TWO_VOTERS = ONE_VOTER.variant(
     text="only {voters} vote: if one of them fails, all servers stop serving",
@@ -175,13 +176,13 @@ TWO_VOTERS = ONE_VOTER.variant(
 NO_TIEBREAKER = warning(
     "no-tiebreaker",
     "the two servers have no tiebreaker: if one server fails, the other server stops serving, too",
-    "Choose a store for that with `farmctl tiebreaker`, or let a third server join. Or set `gateway` and "
+    "Choose a store for that with `farmctl cluster tiebreaker`, or let a third server join. Or set `gateway` and "
     '`profile = "available"` in farm.toml, at the risk that both serve when they lose contact',
     runbook="tiebreaker",
     action="third-vote",
 )
 NO_TIEBREAKER_WITHOUT_GATEWAY = NO_TIEBREAKER.variant(
-    remedy="Choose a store for that with `farmctl tiebreaker`, or let a third server join"
+    remedy="Choose a store for that with `farmctl cluster tiebreaker`, or let a third server join"
 )
 
 # ---- the tiebreaker of two servers: a store, or the gateway ----
@@ -189,7 +190,7 @@ NO_TIEBREAKER_WITHOUT_GATEWAY = NO_TIEBREAKER.variant(
 TIEBREAKER_DOWN = error(
     "tiebreaker-down",
     "no tiebreaker: if the other server fails now, this one stops serving, too. {cause}",
-    "Fix that. While both servers run, you can also choose another store with `farmctl tiebreaker`",
+    "Fix that. While both servers run, you can also choose another store with `farmctl cluster tiebreaker`",
     runbook="tiebreaker-down",
     action="third-vote",
 )
@@ -206,7 +207,8 @@ TIEBREAKER_MOVING = warning(
 _UNCONFIRMED = "the tiebreaker is moving to another store, and the other server has not confirmed that"
 TIEBREAKER_MOVING_UNCONFIRMED = TIEBREAKER_MOVING.variant(
     text=_UNCONFIRMED + ". Until then the store gives {me} no vote",
-    remedy="This ends when both servers run with the same farm.toml. If it lasts, run `farmctl diff` on both",
+    remedy="This ends when both servers run with the same farm.toml. If it lasts, run "
+    "`farmctl apply --dry-run` on both",
 )
 TIEBREAKER_MOVING_ALONE = TIEBREAKER_MOVING.variant(
     severity=Severity.ERROR,

@@ -37,7 +37,7 @@ IMAGE_NOT_GROWN = warning(
 # ---- a node refuses ----
 
 MIRROR_NOT_PRIMARY = refusal(
-    "change-needs-primary", "mirror {mirror}", "this node is not its primary", "See `farmctl mirror status`"
+    "change-needs-primary", "mirror {mirror}", "this node is not its primary", "See `farmctl status --verbose`"
 )
 CHANGE_NEEDS_ARBITER = refusal(
     "change-needs-arbiter",
@@ -135,6 +135,6 @@ CHANGE_FAILED = refusal(
     "mirror-change-failed",
     _MODULE,
     "its mirror stays as it was: {cause}",
-    f"Fix that, then run {_AGAIN}. `farmctl module undo {{module}}` takes the change of its module.toml back",
+    f"Fix that, then run {_AGAIN}. `farmctl rollback` takes the change of its module.toml back",
     raises=FarmError,
 )

@@ -23,7 +23,7 @@ MIRROR_PORT_HELD = refusal(
     "mirror-port-held", "{address}", "{holder} holds this TCP port", "End that process, or give the mirror another port"
 )
 NO_MIRROR_FILE = NO_SUCH_MIRROR.variant(
-    text="{path} does not exist", remedy="See `farmctl mirror status` and `farmctl mirror create`"
+    text="{path} does not exist", remedy="See `farmctl status --verbose` and `farmctl mirror create`"
 )
 
 # ---- values ----
@@ -32,7 +32,7 @@ NOT_HOST_AND_PORT = WRONG_TYPE.variant(
     about="{text}", text="this is not HOST:PORT", remedy="Write for example 192.0.2.1:7800"
 )
 NOT_VOTERS = NOT_HOST_AND_PORT.variant(
-    text="this is not NUMBER=HOST:PORT,...", remedy="Have the farm write it: `farmctl reload`"
+    text="this is not NUMBER=HOST:PORT,...", remedy="Have the farm write it: `farmctl node reload`"
 )
 NOT_A_SIZE = NOT_HOST_AND_PORT.variant(text="this is not a size", remedy="Write for example 512M, 20G or 2T")
 BAD_SETTING = refusal(

@@ -3,7 +3,7 @@
 
 from farmd.findings.finding import Severity, error, warning
 
-_LOOK = "See `farmctl mirror status {mirror}`"
+_LOOK = "See `farmctl status {mirror}`"
 
 MIRROR_STOPPED = warning(
     "mirror-stopped",
@@ -39,9 +39,9 @@ SPLIT_BRAIN = error(
 MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the application runs.
     remedy="Choose the server whose changes you will lose: clients may still be writing there. "
     "Only if it is primary, run `farmctl module stop {mirror}` and `farmctl mirror demote {mirror}` there. "
-    "Back its data up from the path that `farmctl mirror status {mirror}` shows there as `replica at`. "
+    "Back its data up from the path that `farmctl status {mirror}` shows there as `replica at`. "
     "Run `farmctl mirror resync {mirror} --give-up` there. "
-    "If the server that you keep is not primary, run `farmctl promote {mirror} --accept stale` on it. "
+    "If the server that you keep is not primary, run `farmctl node promote {mirror} --accept stale` on it. "
     "If you stopped the module, run `farmctl module start {mirror}` where you stopped it"
 )
 
@@ -52,7 +52,7 @@ NOT_IN_SYNC_FOR_GOOD = NOT_IN_SYNC.variant(severity=Severity.ERROR)
 NO_PRIMARY = error(
     "no-primary",
     NOT_IN_SYNC.text,
-    "{may_promote:?To promote a node, run `farmctl promote {mirror}` on it. }" + _LOOK,
+    "{may_promote:?To promote a node, run `farmctl node promote {mirror}` on it. }" + _LOOK,
     runbook="no-primary",
     action="look",
     events=("mirror.no-primary",),

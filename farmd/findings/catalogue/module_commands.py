@@ -28,7 +28,7 @@ NOT_A_MIRROR_MODULE = refusal(
     "not-a-mirror-module",
     "module {module}",
     "it is not of mode mirror, so no other node has its data",
-    "See `farmctl module list`",
+    "See `farmctl status --verbose`",
 )
 MODULE_IS_STOPPED = refusal(
     "module-is-stopped", "module {module}", "it is stopped on {me}", "Run `farmctl module start {module}` there"
@@ -92,7 +92,7 @@ MIRROR_UNREACHABLE = refusal(
     "mirror-unreachable",
     "module {module}",
     "its mirror cannot be asked: {cause}",
-    "See `farmctl mirror status`",
+    "See `farmctl status --verbose`",
     runbook="no-primary",
 )
 MIRROR_DOES_NOT_ANSWER = MIRROR_UNREACHABLE.variant(text="its mirror does not answer", remedy="Wait for the next check")
@@ -143,7 +143,7 @@ NOT_A_STANDBY = refusal(
     "not-a-standby",
     "module {module}",
     "it is {state} on this node, and only a standby can be tried on a clone",
-    "See `farmctl module list`",
+    "See `farmctl status --verbose`",
     runbook="test-failover",
 )
 STANDBY_TEST_RUNNING = refusal(
@@ -164,10 +164,10 @@ MIRROR_TIMED_OUT = refusal(
     raises=TimedOut,
 )
 MIRROR_NOT_READY = MIRROR_TIMED_OUT.variant(
-    text="it is not ready after {within_s:g} s", remedy="See `farmctl mirror status {mirror}`"
+    text="it is not ready after {within_s:g} s", remedy="See `farmctl status {mirror}`"
 )
 MIRROR_HAS_MODULE = refusal(
-    "mirror-has-module", "mirror {mirror}", "it belongs to a module", "Run `farmctl promote {mirror}` instead"
+    "mirror-has-module", "mirror {mirror}", "it belongs to a module", "Run `farmctl node promote {mirror}` instead"
 )
 MIRROR_NOT_REMOVED = refusal(
     "mirror-not-removed",

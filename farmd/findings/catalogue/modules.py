@@ -5,14 +5,14 @@ from farmd.findings.catalogue.members import ONE_VOTER
 from farmd.findings.catalogue.traffic import FARMD_STOPPED
 from farmd.findings.finding import Severity, error, warning
 
-_SHOW = "See `farmctl module show {module}`"
+_SHOW = "See `farmctl status {module}`"
 
 # ---- on this node ----
 
 MODULE_FAILED = error(
     "module-failed",
     "module {module} {cause}",
-    "Fix that, then run `farmctl module start {module}`; see `farmctl module why {module}`",
+    "Fix that, then run `farmctl module start {module}`; see `farmctl why {module}`",
     runbook="module-restarts",
     action="start",
     events=("module.gave_up", "module.failed", "module.left_ill"),
@@ -100,7 +100,8 @@ CHECKS_PAUSED = warning(
 MODULE_WITHOUT_FARM = error(
     "module-without-farm",
     "this server has data of module {module}, but no farm in farm.toml: farmd does not run that module",
-    "Put /etc/farmd back, and restart farmd. If it is lost, run `farmctl replace` with this server's name on another "
+    "Put /etc/farmd back, and restart farmd. If it is lost, run `farmctl node replace` with this server's "
+    "name on another "
     "member, and run here the line that it prints",
     runbook="node-lost",
 )
@@ -136,14 +137,14 @@ OLD_APPLICATION_RUNS = error(
 STANDBY_TEST_FAILED = warning(
     "standby-test-failed",
     "module {result}",
-    "Fix that, then run `farmctl drill {module} --standby`",
+    "Fix that, then run `farmctl module drill {module} --standby`",
     events=("module.trial_failed",),
     runbook="switchover-refused",
 )
 NO_AUTOMATIC_FAILOVER = warning(
     "no-automatic-failover",
     "module {module} does not fail over by itself, as the two servers have no tiebreaker",
-    "Choose a store for that with `farmctl tiebreaker`, or let a third server join",
+    "Choose a store for that with `farmctl cluster tiebreaker`, or let a third server join",
     runbook="tiebreaker",
     action="third-vote",
 )

@@ -73,7 +73,7 @@ INTERFACE_IN_BRIDGE = error(
     "interface-in-bridge",
     "{interface} is a port of the bridge {bridge}, so farmd cannot watch the network there, and a failover may fail",
     'farmd moves to the bridge by itself, unless farm.toml here has `attach_mode = "native"`: write "auto", and run '
-    "`farmctl reload`",
+    "`farmctl node reload`",
     runbook="node-unhealthy",
 )
 NO_KERNEL_FENCE = warning(

@@ -53,7 +53,7 @@ KEYS_WOULD_MISS_NODES = refusal(
     "keys-would-miss-nodes",
     "new keys",
     "{nodes} would not get the keys",
-    "Bring {nodes} back first; with --force {nodes} will have to join again (`farmctl replace`)",
+    "Bring {nodes} back first; with --force {nodes} will have to join again (`farmctl node replace`)",
 )
 MODULE_HAS_OTHER_VIPS = refusal(
     "module-exists",
@@ -76,7 +76,7 @@ PEER_MAY_BE_NEWER = refusal(
     "module {module}",
     "its mirror has no connection to {peer}, which may have newer data",
     "If {peer} runs, remove the module there, or open the mirror's port in the firewalls. If it is off, start "
-    "it. If it is lost for good, first run `farmctl promote {module} --accept stale` here",
+    "it. If it is lost for good, first run `farmctl node promote {module} --accept stale` here",
 )
 MODULE_FOLDER_MISSING = refusal(
     "module-folder-missing", "module {module}", "{folder} is missing", "Copy that folder from another server first"
@@ -85,7 +85,7 @@ REMOVAL_LACKS_QUORUM = refusal(
     "change-lacks-quorum",
     "module {module}",
     "a majority of the voters must agree to its removal, and {away} cannot; it was not stopped",
-    "Bring them back. For a server that is lost for good, run `farmctl replace NODE --alone`",
+    "Bring them back. For a server that is lost for good, run `farmctl node replace NODE --alone`",
 )
 LEAVES_ANYWAY = refusal(
     "leaves-anyway",
@@ -236,19 +236,19 @@ MODULE_TIMED_OUT = refusal(
     "module-timed-out",
     "module {module}",
     "it is still {state} ({readiness}) after {within_s:g} s{waits_for:?, and waits: {waits_for}}",
-    "See `farmctl module show {module}`",
+    "See `farmctl status {module}`",
     raises=TimedOut,
 )
 MODULE_TIMED_OUT_WITH_REMEDY = MODULE_TIMED_OUT.variant(remedy="{remedy}")
 MODULE_NOT_STOPPED = MODULE_TIMED_OUT.variant(
     text="it has not stopped within {within_s:g} s",
-    remedy="End it with `farmctl module forcestop {module}`, then remove it again",
+    remedy="End it with `farmctl module stop --force {module}`, then remove it again",
 )
 MIRROR_CHANGE_TIMED_OUT = refusal(
     "mirror-change-timed-out",
     "module {module}",
     "its mirror has not changed yet",
-    "See `farmctl module status {module}`",
+    "See `farmctl status {module}`",
     raises=TimedOut,
 )
 SWITCHOVER_CAME_BACK = refusal(
@@ -267,32 +267,30 @@ SWITCHOVER_NOT_LEFT = refusal(
     "switchover-timed-out",
     "module {module}",
     "it is still on {me} after {within_s:g} s: {here}",
-    "farmctl has not called the swap off. See `farmctl --node {me} module show {module}`",
+    "farmctl has not called the swap off. See `farmctl --node {me} status {module}`",
     raises=TimedOut,
 )
 SWITCHOVER_NOT_HEALTHY = SWITCHOVER_NOT_LEFT.variant(
     text="it is not healthy on {peer} after {within_s:g} s: {on_peer}; here {here}",
-    remedy="See `farmctl --node {peer} module show {module}`",
+    remedy="See `farmctl --node {peer} status {module}`",
 )
 SWITCHOVER_NO_STANDBY_YET = SWITCHOVER_NOT_HEALTHY.variant(
     text="it runs on {peer}, but this replica is not in sync after {within_s:g} s: {on_peer}; here {here}"
 )
-DRILL_ENDED_BADLY = DRILL_FAILED.variant(
-    about="the drill", text="{cause}", remedy="See `farmctl module events {module}`"
-)
+DRILL_ENDED_BADLY = DRILL_FAILED.variant(about="the drill", text="{cause}", remedy="See `farmctl events {module}`")
 
 # ---- standalone mirrors ----
 
 MIRROR_SWITCHOVER_TIMED_OUT = SWITCHOVER_NOT_LEFT.variant(
     about="swap of {mirror}",
     text="the other node has not said that it is primary{cause:? ({cause})}",
-    remedy="See `farmctl mirror status {mirror}` there",
+    remedy="See `farmctl status {mirror}` there",
 )
 RESYNC_GOES_ON = refusal(
     "resync-goes-on",
     "resync of {mirror}",
     "it has not ended after {within_s:g} s",
-    "It goes on: see `farmctl mirror status {mirror}`",
+    "It goes on: see `farmctl status {mirror}`",
     raises=TimedOut,
 )
 RESYNC_WITHOUT_PEER = refusal(
@@ -306,7 +304,7 @@ RESYNC_WITHOUT_PRIMARY = refusal(
     "resync-lost-primary",
     "resync of {mirror}",
     "this node is not primary any more ({why})",
-    "See `farmctl mirror status {mirror}`",
+    "See `farmctl status {mirror}`",
     raises=FarmError,
 )
 COMPARISON_FAILED = refusal("comparison-failed", "{command} of {mirror}", "{cause}", "Try again", raises=FarmError)

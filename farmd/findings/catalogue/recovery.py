@@ -31,7 +31,7 @@ NO_CURRENT_REPLICA = ONLY_STALE_REPLICA.variant(
 )
 ONLY_NEW_REPLICAS = ONLY_STALE_REPLICA.variant(
     text="{module} has no primary: both replicas are new or restored, so you must say which has the right files",
-    remedy="Run `farmctl recover`, or `farmctl promote {module} --accept first` on the node with the right files",
+    remedy="Run `farmctl recover`, or `farmctl node promote {module} --accept first` on the node with the right files",
     runbook="no-primary",
 )
 RECORDS_LOST = error(
@@ -90,12 +90,13 @@ NODE_NOT_ASKED = MISSING_NODE_RUNS.variant(
 ONLY_WITNESSES_LEFT = MISSING_NODE_RUNS.variant(
     about="the cluster",
     text="only a witness is left, which has no data and cannot serve",
-    remedy="Start a node. If all are lost, run `farmctl backup FILE` here, and see `farmctl help all-nodes-lost`",
+    remedy="Start a node. If all are lost, run `farmctl cluster backup FILE` here, and see "
+    "`farmctl help all-nodes-lost`",
 )
 NO_REPLICA_LEFT = MISSING_NODE_RUNS.variant(
     about="{module}",
     text="its replicas are on {nodes}, and both are away",
-    remedy="Start one of them. If both are lost, put a new server in with `farmctl replace NODE --force`, and run "
+    remedy="Start one of them. If both are lost, put a new server in with `farmctl node replace NODE --force`, and run "
     "`farmctl recover --restore {module}`",
 )
 REPLICA_UNUSABLE = NO_REPLICA_LEFT.variant(
@@ -104,15 +105,15 @@ REPLICA_UNUSABLE = NO_REPLICA_LEFT.variant(
 )
 REPLICAS_NOT_CONNECTED = NO_REPLICA_LEFT.variant(
     text="{nodes} are both up, but their replicas have no connection, so they cannot be compared",
-    remedy="Open the mirror's TCP port between them: `farmctl mirror status {module}` names it",
+    remedy="Open the mirror's TCP port between them: `farmctl status {module}` names it",
 )
 RECORD_NEEDS_ALL_VOTERS = NO_REPLICA_LEFT.variant(
     text="too many voters have lost their records, and a new record needs every voter",
-    remedy="Start {away}, or put in a new server with `farmctl replace NODE`. Then run `farmctl recover` again",
+    remedy="Start {away}, or put in a new server with `farmctl node replace NODE`. Then run `farmctl recover` again",
 )
 RECORD_UNREACHABLE = NO_REPLICA_LEFT.variant(
     text="its tiebreaker cannot be asked: {cause}",
-    remedy="Bring it back. If a store is lost for good, name another with `farmctl tiebreaker STORE --alone`. "
+    remedy="Bring it back. If a store is lost for good, name another with `farmctl cluster tiebreaker STORE --alone`. "
     "Then run `farmctl recover` again",
 )
 STILL_DOWN = refusal(
@@ -134,7 +135,7 @@ NOTHING_TO_RECOVER = refusal(
     "recover",
     "this server takes no part in a cluster",
     "Run it on a member. After `leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
-    "`farmctl restore FILE`. For a standalone mirror, use `farmctl promote`",
+    "`farmctl cluster restore FILE`. For a standalone mirror, use `farmctl node promote`",
     runbook="recover",
 )
 RESTORE_OF_SERVED_MODULE = NOTHING_TO_RECOVER.variant(
@@ -159,6 +160,6 @@ LAST_WRITE_UNKNOWN = refusal(
     "last-write-unknown",
     "mirror {mirror}",
     "the times of its files cannot be read: {cause}",
-    "See `farmctl mirror status {mirror}`",
+    "See `farmctl status {mirror}`",
     raises=FarmError,
 )

@@ -26,7 +26,8 @@ MODULE_ROLLBACK_REVIVES_MIRROR = ROLLBACK_REVIVES_MIRROR.variant(
 EDIT_BLOCKS_ROLLBACK = EDIT_DROPS_MEMBER.variant(
     about="rollback",
     text="this server has an edit that is not in force",
-    remedy="To drop it, take back what `farmctl diff` shows, and run `farmctl reload`. To undo the last change on all "
+    remedy="To drop it, take back what `farmctl apply --dry-run` shows, and run `farmctl node reload`. To undo the "
+    "last change on all "
     "servers instead, run `farmctl rollback {number}`",
 )
 REVISION_TAKEN_BACK = CONFIRMED_TOO_LATE.variant(
@@ -42,7 +43,7 @@ LAST_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
 OTHER_EDITS = EDIT_DROPS_MEMBER.variant(
     about="{files:,}",
     text="it has an edit on this server that nobody has applied",
-    remedy="See `farmctl diff`; then run `farmctl apply`, or take the edit back",
+    remedy="See `farmctl apply --dry-run`; then run `farmctl apply`, or take the edit back",
 )
 CHANGE_UNDER_WAY = refusal(
     "change-under-way",
@@ -59,7 +60,7 @@ AWAITS_CONFIRMATION = refusal(
     "awaits-confirmation",
     "the configuration",
     "revision {number}, by {by}, is not confirmed yet ({why})",
-    "Keep it with `farmctl confirm`, or take it back with `farmctl rollback`. Then make your change again",
+    "Keep it with `farmctl cluster confirm`, or take it back with `farmctl rollback`. Then make your change again",
 )
 TOO_FEW_REACHED = refusal(
     "too-few-voters-reached",
@@ -74,7 +75,7 @@ MODULE_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
     text="nobody confirmed its last change, and farmd or a person has undone that already",
     remedy="To go further back, see `farmctl history` and `farmctl rollback`",
 )
-NO_NEW_KEY = refusal("no-new-key", "the keys", "there is no new key yet", "Run `farmctl rekey`")
+NO_NEW_KEY = refusal("no-new-key", "the keys", "there is no new key yet", "Run `farmctl cluster rekey`")
 CHANGE_NOT_TAKEN = refusal("change-not-taken", "{subject}", "{cause}", "{remedy}")
 TOO_FEW_HAVE_REVISION = refusal(
     "too-few-voters-have-revision",

@@ -23,7 +23,7 @@ ROLL_PEER_TOO_OLD = refusal(
     "roll-peer-too-old",
     "{nodes}",
     "the farmd there is too old for a {what}",
-    "Finish the upgrade first: see `farmctl version --node all`",
+    "Finish the upgrade first: see `farmctl node version --node all`",
 )
 ROLL_LAST_NODE = refusal(
     "roll-last-node",

@@ -18,21 +18,22 @@ SYNC_BEHIND = error(
 SYNC_UNCONFIRMED = error(
     "sync-unconfirmed",
     "{me} cannot find out whether its shared paths are current, " + _NO_CLIENTS + "{cause:?: {cause}}",
-    "Open TCP port {port} with `farmctl --node all firewall --open`, or see `journalctl -u farm-sync` on each node",
+    "Open TCP port {port} with `farmctl --node all node firewall --open`, or see `journalctl -u farm-sync` "
+    "on each node",
     runbook=_PAGE,
     after_s=5,
 )
 SYNC_PEER_SILENT = warning(
     "sync-peer-silent",
     "{me} cannot reach the sync agent of {peer}, so nothing can be published: {cause}",
-    "Open TCP port {port} with `farmctl --node all firewall --open`, or see `journalctl -u farm-sync` on {peer}",
+    "Open TCP port {port} with `farmctl --node all node firewall --open`, or see `journalctl -u farm-sync` on {peer}",
     runbook=_PAGE,
     after_s=10,
 )
 SYNC_PEER_BEHIND = warning(
     "sync-peer-behind",
     "{peer} lacks the current version of a shared path, " + _NO_CLIENTS,
-    "It fetches that version by itself. `farmctl sync status` says what holds it up",
+    "It fetches that version by itself. `farmctl status --verbose` says what holds it up",
     runbook=_PAGE,
     after_s=3,
 )
@@ -61,14 +62,14 @@ SYNC_PATH_LOST = error(
 SYNC_NOT_RELOADED = error(
     "sync-not-reloaded",
     "{me} has version {version} of {path}, but its reload has failed, " + _NO_CLIENTS + ": {cause}",
-    "farmd tries again. Fix the cause, or run `farmctl sync rollback`",
+    "farmd tries again. Fix the cause, or run `farmctl rollback release`",
     logged_as="sync.not_reloaded",
     runbook=_PAGE,
 )
 SYNC_CONSOLE_CERTIFICATE = warning(
     "sync-console-certificate",
     "the console cannot use the certificate in {folder}: {cause}",
-    "Run `farmctl certbot --console` again, or remove that link and run `farmctl sync`",
+    "Run `farmctl cluster certbot --console` again, or remove that link and run `farmctl sync`",
     runbook=_PAGE,
 )
 
@@ -101,7 +102,7 @@ SYNC_STALE = refusal(
     "sync-stale",
     "{path}",
     "{me} has version {version}, and would overwrite version {newest} from {origin}",
-    "Wait until `farmctl sync status` shows that version here. Or, to give it up",
+    "Wait until `farmctl status --verbose` shows that version here. Or, to give it up",
 )
 SYNC_SOURCE_LOST = refusal(
     "sync-source-lost",
@@ -126,7 +127,8 @@ SYNC_INVALID = refusal(
     _NOTHING + ". Fix that, and publish again",
 )
 SYNC_LACKS_CERTIFICATE = SYNC_INVALID.variant(
-    remedy=_NOTHING + ". If {me} lacks a certificate that certbot got on another node, run `farmctl certbot -d NAME "
+    remedy=_NOTHING + ". If {me} lacks a certificate that certbot got on another node, run "
+    "`farmctl cluster certbot -d NAME "
     '--keep` on that one, and publish again. See "A site that has a certificate" in `farmctl help https-website`',
 )
 SYNC_EXCLUSION_LOST = refusal(
@@ -158,21 +160,21 @@ SYNC_INCOMPLETE = refusal(
     "sync-incomplete",
     "version {version}",
     "it is published, but {peer} does not serve it: {cause}",
-    "{peer} gets no clients until it does, and tries again by itself. See `farmctl sync status`",
+    "{peer} gets no clients until it does, and tries again by itself. See `farmctl status --verbose`",
     raises=FarmError,
 )
 NO_SUCH_VERSION = refusal(
     "no-such-version",
     "{version:?version {version}}{path:? of {path}}{previous:?the previous version}",
     "{me} does not have it",
-    "See `farmctl sync history`. A node that was away lacks the versions in between: try another node",
+    "See `farmctl history`. A node that was away lacks the versions in between: try another node",
     raises=NotFound,
 )
 NO_SUCH_SYNC_JOB = refusal(
     "no-such-sync-job",
     "sync",
     "the sync agent has restarted, and does not know how this command ended",
-    "See `farmctl sync status`",
+    "See `farmctl status --verbose`",
     raises=NotFound,
 )
 UNKNOWN_SYNC_WORD = refusal("unknown-sync-word", "{name}", "it cannot be {word}", "Use {known:,}", raises=BadRequest)
@@ -187,14 +189,14 @@ SYNC_UNDONE = refusal(
     "sync-undone",
     "version {version}",
     "all nodes have gone back, because " + _BROKE,
-    "Make the change again without that fault. `farmctl sync rollback {version}` publishes this version unchecked",
+    "Make the change again without that fault",
     raises=FarmError,
 )
 SYNC_NOT_UNDONE = refusal(
     "sync-not-undone",
     "version {version}",
     _BROKE + ". The rollback has failed, too: {cause}",
-    "See `farmctl sync status` and `farmctl sync history`, and roll back to a version that works",
+    "See `farmctl status --verbose` and `farmctl history`, and roll back to a version that works",
     raises=FarmError,
 )
 SYNC_PATH_UNFIT = refusal(

@@ -32,7 +32,9 @@ NO_FILTER_TO_TRACE = FLOOD_TEST_NOT_NEEDED.variant(
 TRACE_RUNNING = refusal(
     "trace-running", "trace", "another trace is running on this filter", "Wait for its end, or stop it"
 )
-METRICS_OFF = refusal("metrics-off", "metrics", "they are off", "Run `farmctl metrics on`", runbook="monitoring")
+METRICS_OFF = refusal(
+    "metrics-off", "metrics", "they are off", "Run `farmctl cluster metrics on`", runbook="monitoring"
+)
 METRICS_ON_LOOPBACK = METRICS_OFF.variant(text="each node serves them only on its loopback address")
 METRICS_PORT_TAKEN = refusal(
     "metrics-port-taken", "port {port}", "something else listens there on {nodes}", "Choose another with --port"
@@ -102,7 +104,7 @@ CERTBOT_NOT_SHARED = refusal(
     "certbot-not-shared",
     "certbot's hook",
     "no shared path has `certbot = true`",
-    "Run `farmctl certbot` again",
+    "Run `farmctl cluster certbot` again",
     raises=FarmError,
 )
 CERTBOT_NOT_SHARED_YET = CERTBOT_NOT_SHARED.variant(

@@ -68,7 +68,7 @@ FILTER_LOST = error(
 GROUP_UNSERVED = error(
     "group-unserved",
     "no node takes new clients of group {group}: each is away, drained or has weight 0",
-    "Run `farmctl undrain NODE` or `farmctl weight NODE 100 --group {group}`",
+    "Run `farmctl undrain NODE` or `farmctl node weight NODE 100 --group {group}`",
     runbook="vip-silent",
 )
 MODULE_UNSERVED = error(

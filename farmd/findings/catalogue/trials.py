@@ -8,12 +8,13 @@ from farmd.findings.finding import Severity, refusal, warning
 STANDBY_WOULD_NOT_SERVE = STANDBY_TEST_FAILED.variant(
     severity=Severity.ERROR,
     remedy="Fix that on the standby, or on the primary if the file is mirrored. farmd tries again by itself, and "
-    "`farmctl drill {module} --standby` does so at once",
+    "`farmctl module drill {module} --standby` does so at once",
 )
 STANDBY_NOT_TRIED = warning(
     "standby-not-tried",
     "module {result}",
-    "`farmctl drill {module} --standby` tries again. If that cannot work, test with `farmctl drill {module}`, and set "
+    "`farmctl module drill {module} --standby` tries again. If that cannot work, test with "
+    "`farmctl module drill {module}`, and set "
     'trial = "manual" with `farmctl module edit {module}`',
     runbook="test-failover",
 )
@@ -22,7 +23,7 @@ NO_STANDBY_TEST = refusal(
     "no-standby-test",
     "module {module}",
     "it has no systemd services that a drill could start",
-    "Test it with `farmctl drill {module}`, or write a script {script} that starts the application and tests it",
+    "Test it with `farmctl module drill {module}`, or write a script {script} that starts the application and tests it",
     runbook="test-failover",
     raises=NotFound,
 )

@@ -36,7 +36,7 @@ from farmd.host.firewall.openings import (
 RULES = Path("/etc/nftables-farmd.nft")
 _INCLUDE = 'include "/etc/nftables-farmd*.nft"'
 """With a wildcard it is no error if somebody deletes the file."""
-_HEAD = "# Ports that farmd needs: `farmctl firewall` adds them here. You may edit this file.\n"
+_HEAD = "# Ports that farmd needs: `farmctl node firewall` adds them here. You may edit this file.\n"
 _VERSIONS = {"inet": (4, 6), "ip": (4,), "ip6": (6,)}
 _CARD = ({"meta": {"key": "iif"}}, {"meta": {"key": "iifname"}})
 _Statements = Sequence[Mapping[str, Any]]

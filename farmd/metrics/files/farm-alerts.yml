@@ -58,7 +58,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No node of any farm is known.
-          description: 'Prometheus has no metric farm_up. Compare its scrape configuration with what `farmctl metrics` prints.'
+          description: 'Prometheus has no metric farm_up. Compare its scrape configuration with what `farmctl cluster metrics` prints.'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
       - alert: FarmVipConflict
@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: An application does not run or fails its checks on some nodes.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl module status` there says what is wrong.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what is wrong.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
@@ -170,7 +170,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: An application serves clients, but a check of it fails or cannot be run.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl module status` there says what the check saw.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what the check saw.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
@@ -232,7 +232,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node is in its farm, but its metrics cannot be scraped.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} does not answer at {{ $labels.instance }}. Run `farmctl metrics` on a node, and check the firewalls.'
+          description: '{{ $labels.node }} of farm {{ $labels.farm }} does not answer at {{ $labels.instance }}. Run `farmctl cluster metrics` on a node, and check the firewalls.'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
       - alert: FarmCollectorFailing

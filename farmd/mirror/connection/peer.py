@@ -41,7 +41,7 @@ GREETING_S = 5.0
 """Connecting, the greeting and the TLS handshake may each take this many seconds."""
 _LONGEST_IDLE_S = 32767
 """Linux refuses a longer time between two TCP keepalive probes (`_keep_alive`)."""
-_BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl mirror status` there says why"
+_BROKE_OFF = "the caller closed the connection. If that node runs, `farmctl status --verbose` there says why"
 _CLOSED_BY_PEER = errno.EPIPE
 """The data path gives this code if the peer has ended the stream without an error."""
 _LAST_MESSAGES_S = 2.0
@@ -140,7 +140,7 @@ class MirrorPeer:
         self._post(on.PeerConnected(self.session))
         why = await control.listen(lambda message: self._hear(control, message))
         if self.control is control:
-            refused = ". If that goes on, `create` may have got a wrong --id: see `farmctl mirror status` on node 1"
+            refused = ". If that goes on, `create` may have got a wrong --id: see `farmctl status --verbose` on node 1"
             self.drop(why + refused if self.hello is None and self.config.node == 2 else why)
 
     def _hear(self, control: Control, message: Message) -> None:
@@ -175,7 +175,7 @@ class MirrorPeer:
                 self.failure = f"peer {self.config.peer}: this node does not trust it ({error}). {step}"
             except OSError as error:
                 cause = f"it does not accept this node's connection ({reason(error, 'it does not say why')})"
-                self.failure = f"peer {self.config.peer}: {cause}. See `farmctl mirror status` there"
+                self.failure = f"peer {self.config.peer}: {cause}. See `farmctl status --verbose` there"
             if time.monotonic() - began < 1:
                 await asyncio.sleep(0.3)
 
@@ -253,8 +253,8 @@ class MirrorPeer:
                 why = "it was created with another --id, or with the same --node as this server"
                 step = (
                     "On the server that was set up last, stop and remove the mirror, and create it again. Both servers "
-                    "need the same --id and a different --node. The id is data.mirror in "
-                    f"`farmctl mirror status {self.config.name} --json` on the other server"
+                    "need the same --id and a different --number. The id is data.mirror.mirror in "
+                    f"`farmctl status {self.config.name} --json` on the other server"
                 )
                 raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}")
             if self.barred:

@@ -352,11 +352,11 @@ _MAY_LACK = "as after a crash, the last writes may be missing, except those that
 _GIVEN_UP = "this replica is given up; the other node overwrites it as soon as that node is primary"
 _WAS_LAST = (
     "Warning: both replicas are now new or given up. Both nodes still have their files: look at them. Then run "
-    "`farmctl promote {0} --accept {2}` on the node whose files you want to keep"
+    "`farmctl node promote {0} --accept {2}` on the node whose files you want to keep"
 )
 _WAS_NEWER = (
     "Warning: this replica {1} the NEWER one. Its files are still here. To keep them, do not promote the other node: "
-    "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl promote {0} --accept {2}` here"
+    "run `farmctl mirror resync {0} --give-up` there too, and then `farmctl node promote {0} --accept {2}` here"
 )
 _DONE = {
     "promote": "this node is primary; the directory can be written",

@@ -68,7 +68,7 @@ generation, with the cause ALONE.
 
 
 async def agent_status(agent: Agent) -> AgentStatus:
-    """What `farmctl mirror status` shows."""
+    """What `farmctl status --verbose` shows."""
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
             await agent.snapshot.poll()
@@ -185,7 +185,7 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
 def _doubt(agent: Agent) -> tuple[str, str] | None:
     """A reason to distrust this replica or the peer's, and what a person can do if nobody is primary; else None."""
     name, peer = agent.config.name, f"node {agent.config.other}"
-    there = f"run `farmctl promote {name}` on {peer}, which refuses if something would be lost"
+    there = f"run `farmctl node promote {name}` on {peer}, which refuses if something would be lost"
     if why_unwritable(agent.config, agent.folder):
         return "this replica cannot serve until its file system is repaired", f"To go on without it, {there}"
     if agent.journal.is_untrusted:

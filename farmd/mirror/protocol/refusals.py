@@ -210,7 +210,7 @@ def touched_advice(state: MirrorState) -> tuple[str, str]:
             )
         return cause, (
             f"Promoting {newer} discards what programs wrote on {stale}, whose replica is stale. "
-            "If the application has run there, first save that replica; `farmctl mirror status` there names its path"
+            "If the application has run there, first save that replica; `farmctl status --verbose` there names its path"
         )
     if is_both:
         step = "Find out where the application has run, and promote that node with --accept stale"
@@ -301,9 +301,9 @@ def split(state: MirrorState, verb: str) -> FarmError:
 
 def not_in_sync(state: MirrorState, verb: str) -> FarmError:
     """The request needs a peer in sync, and this primary has none."""
-    step = "Wait for the end of the resync. `farmctl mirror status` shows its progress, or what holds it up."
+    step = "Wait for the end of the resync. `farmctl status --verbose` shows its progress, or what holds it up."
     if state.peer_sync is PeerSync.NONE:
-        step = "No resync runs: `farmctl mirror status` says why."
+        step = "No resync runs: `farmctl status --verbose` says why."
     return wrong_role(verb, f"primary, and {state.peer_name} is not up to date", step)
 
 

@@ -21,7 +21,7 @@ from farmd.model.generation import BLANK, Cause, Generation
 def why_no_resync(state: MirrorState) -> str:
     """The reason against a resync of the peer's replica; "" if there is none. `is_resync_forced` overrules it."""
     name, peer, theirs = state.settings.name, state.peer_name, state.peer_hello
-    where = f"Run `farmctl mirror status {name}` on {peer}: the line `replica at` says where its files are"
+    where = f"Run `farmctl status {name}` on {peer}: the line `replica at` says where its files are"
     if state.disk_failed:
         mixed = (
             f". The replica of {peer} is half-synced. If {peer} has a snapshot, `promote --accept stale` restores it. "

@@ -48,7 +48,7 @@ class LossKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RecoveryAction:
-    """One command to one node. `accept` is that of `farmctl promote`."""
+    """One command to one node. `accept` is that of `farmctl node promote`."""
 
     verb: RecoveryVerb
     node: str

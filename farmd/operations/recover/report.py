@@ -139,7 +139,7 @@ def remaining_steps(health: ClusterDiagnosis) -> Iterator[str]:
     for at, node in enumerate(missing):
         still_missing = len(missing) - at
         options = " --force" * (still_missing > 1) + " --alone" * (2 * still_missing >= members)
-        yield f"Start {node}. If it is lost for good, run `farmctl replace {node}{options}`"
+        yield f"Start {node}. If it is lost for good, run `farmctl node replace {node}{options}`"
     for pair in pairs:
         stopped = [one.node for one in pair.replicas if not one.module["wanted"]]
         if pair.primary:

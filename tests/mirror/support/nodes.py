@@ -206,7 +206,7 @@ class MirrorNode:
         return str(self.ctl(verb, *arguments, code=8)["stderr"])
 
     def status(self) -> dict[str, Any]:
-        """As `farmctl mirror status` has it."""
+        """As `farmctl status --verbose` has it."""
         status = self.ctl("status")
         assert f"node {self.number}" in summary(status), "what a node says can be written for people"
         return status

@@ -134,7 +134,7 @@ def test_the_table_has_every_verb():
         ("nodes", "status"),
         ("sync stauts", "status --verbose"),
         ("module promote db", "node promote"),
-        ("cluster upgarde", "cluster upgrade"),
+        ("cluster bakup", "cluster backup"),
     ],
 )
 def test_a_wrong_command_leads_to_the_right_one(ctl, line, meant):

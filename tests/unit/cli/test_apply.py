@@ -51,7 +51,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(ctl, tmp_path, monkeyp
     said = ctl("--socket", str(tmp_path / "api.sock"), "apply", "--confirm", str(confirm_s))
     assert (number, "no HTTP" in said.err) == (5, False)
     assert said.err.count(CHANGES) == 1
-    assert ("unless you run `farmctl confirm`" in said.out) == bool(confirm_s)
+    assert ("unless you run `farmctl cluster confirm`" in said.out) == bool(confirm_s)
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl bgp`. tests/lab/test_bgp.py gives its output to FRR and BIRD."""
+"""`farmctl node bgp`. tests/lab/test_bgp.py gives its output to FRR and BIRD."""
 
 from __future__ import annotations
 

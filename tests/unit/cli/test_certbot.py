@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl certbot` finds certbot's timer. tests/servers/test_sync.py runs certbot itself."""
+"""`farmctl cluster certbot` finds certbot's timer. tests/servers/test_sync.py runs certbot itself."""
 
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -28,7 +28,7 @@ COMMANDS = {
     for name, top in ROOT.commands.items()
     for inner, command in getattr(top, "commands", {"": top}).items()
 }
-LONG = "farmctl promote postgresql --accept stale --node a-node-with-a-long-name --wait 600 --yes --no-color"
+LONG = "farmctl node promote postgresql --accept stale --node a-node-with-a-long-name --wait 600 --yes --no-color"
 PAGE = f"""# No quorum
 
 Most nodes are lost, so this one serves nobody. Run `farmctl undrain node1 --alone` only if they are off for good.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl remove`: whoever is out must not know the keys, also if the command was cut short."""
+"""`farmctl node remove`: whoever is out must not know the keys, also if the command was cut short."""
 
 from __future__ import annotations
 
@@ -206,7 +206,7 @@ def test_a_removal_that_is_not_in_force_names_the_server_that_cannot_write_it(cl
     monkeypatch.setattr(change, "_IN_FORCE_S", 0)
     with raises_kind(REVISION_LATE_BEHIND, cause="on node2 it cannot be written") as caught:
         members.remove(Session.from_environment(), "node3")
-    assert "`farmctl remove node3` again" in caught.value.next_step
+    assert "`farmctl node remove node3` again" in caught.value.next_step
 
 
 def test_a_late_revision_names_the_node_whose_farmd_is_stopped(cluster, monkeypatch):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl metrics` changes nothing that it should not."""
+"""`farmctl cluster metrics` changes nothing that it should not."""
 
 import socket
 from unittest.mock import Mock

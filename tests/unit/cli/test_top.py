@@ -60,7 +60,7 @@ def test_an_outage_stands_at_the_top_with_its_remedy():
     close_website(cluster := Cluster(), *NODES)
     lines = shown(reading_of(cluster))
     assert lines[0].startswith("NOT HEALTHY riverside 4/4 nodes 3 served, 1 down")
-    assert "farmctl firewall --open" in "".join(lines[:6])
+    assert "farmctl node firewall --open" in "".join(lines[:6])
     assert next(line for line in lines[1:] if " down " in line or " served " in line).startswith("website down")
 
 

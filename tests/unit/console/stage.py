@@ -243,7 +243,7 @@ def dark(cluster: Cluster) -> None:
         member["groups"] = [GroupShare(**one) for one in shares[member["name"]]]  # type: ignore[typeddict-item]
     status["lease"] = LeaseData(left_seconds=0.0, valid=False)
     text = "node1 serves nobody, as it has no lease: its filter accepts nothing"
-    step = "Start node2, node3 and node4. Only if they are off for good, run `farmctl ready node1 --alone`"
+    step = "Start node2, node3 and node4. Only if they are off for good, run `farmctl undrain node1 --alone`"
     status["problems"].insert(0, ProblemData(severity="error", text=text, next_step=step, order="alone"))
 
 

@@ -123,7 +123,7 @@ def _problem(site: Stage, where: str, text: str, step: str, **more: str) -> None
 async def test_a_lost_server_is_reported_once(tmp_path: Path) -> None:
     site = Stage(tmp_path, "dead")
     text = "mirror shopdb: peer 192.0.2.11:7800: it cannot be reached"
-    _problem(site, "node2", text, "See `farmctl mirror status shopdb`", node="node1")
+    _problem(site, "node2", text, "See `farmctl status shopdb`", node="node1")
     await site.sign_in("monitor")
     page = words((await site.browse("GET", "/"))[1])
     assert "shopdb is on node2 only: node1 is silent." in page
@@ -134,7 +134,7 @@ async def test_what_to_do_is_a_button_and_not_a_command(tmp_path: Path) -> None:
     site = Stage(tmp_path, "calm")
     text = "module shopdb is stopped on this node, so it would not take over"
     _problem(site, "node1", text, "Run `farmctl module start shopdb`", order="start")
-    _problem(site, "node2", "mirror shopdb: this replica is odd", "See `farmctl mirror status shopdb`", order="look")
+    _problem(site, "node2", "mirror shopdb: this replica is odd", "See `farmctl status shopdb`", order="look")
     await site.sign_in("admin")
     page = words((await site.browse("GET", "/"))[1])
     assert "Module shopdb is stopped on node1, so it would not take over If it has failed, fix the cause" in page
@@ -147,7 +147,7 @@ async def test_a_replica_that_catches_up_needs_nobody(tmp_path: Path) -> None:
     site.cluster.have("node1", "shopdb", "mirror", "SECOND", "Transient")
     for replica in cast(list[dict[str, Any]], site.cluster.said["node1"]["mirrors"]):
         replica["role"] = "target"
-    _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl mirror status shopdb`")
+    _problem(site, "node1", "mirror shopdb is not in sync: it catches up", "See `farmctl status shopdb`")
     await site.sign_in("admin")
     for path in ("/", "/modules/shopdb"):
         assert answers((await site.browse("GET", path))[1])[2] == "Nothing to do"

@@ -119,7 +119,7 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
         "error: node1 has a different configuration than the one in force: it takes no new clients. "
         "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. "
         "Unless this server was removed, copy farm.toml and the key from node2, node3, "
-        "but keep this server's own [node] table. Then run `farmctl reload`"
+        "but keep this server's own [node] table. Then run `farmctl node reload`"
     )
 
 
@@ -161,7 +161,7 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
         "warning: farm.toml or the hash key of node2 is not in force: other nodes have a different one. "
         "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
         "If you have done that, see `farmctl status` on those. "
-        "To take the edit back instead, correct the file and run `farmctl reload` on each server that has read it"
+        "To take the edit back instead, correct the file and run `farmctl node reload` on each server that has read it"
     ]
 
 
@@ -214,7 +214,9 @@ def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
     assert "node3, to `voters`" in problem["next_step"]
 
 
-@pytest.mark.parametrize(("servers", "step"), [(1, ""), (2, "`farmctl tiebreaker`"), (3, "at least three servers")])
+@pytest.mark.parametrize(
+    ("servers", "step"), [(1, ""), (2, "`farmctl cluster tiebreaker`"), (3, "at least three servers")]
+)
 def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str) -> None:
     config = replace(farms.config(), members=farms.config().members[:servers], voters=frozenset(farms.NODES[:1]))
     report = farms.report(farms.view())
@@ -299,7 +301,7 @@ def test_a_server_without_the_others_is_not_told_to_take_one_out() -> None:
         f"It comes back when it boots, or with `farmctl undrain {node}`" for node in ("node2", "node3")
     ]
     assert "Start node2 and node3" in problems(alone)[0]
-    assert "farmctl remove node2" in str(problems(replace(alone, deadline_ns=2 * NOW_NS)))
+    assert "farmctl node remove node2" in str(problems(replace(alone, deadline_ns=2 * NOW_NS)))
 
 
 def test_the_console_has_a_button_that_takes_a_drained_node_back() -> None:
@@ -566,14 +568,14 @@ def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None
 def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_missed() -> None:
     shop = module("shop", wanted=True)
     shop["waits_for"] = "it does not start until you say which server has the right files"
-    shop["way_out"] = "Run `farmctl promote shop` there"
+    shop["way_out"] = "Run `farmctl node promote shop` there"
     (found,) = module_problems([shop])
     assert found["text"].endswith(": it does not start until you say which server has the right files")
-    assert found["next_step"] == "Run `farmctl promote shop` there"
+    assert found["next_step"] == "Run `farmctl node promote shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
     assert found["next_step"].startswith("Fix that, then")  # Else people would wait for ever.
     (found,) = module_problems([{**shop, "trouble": "stopped for good"}])
-    assert found["next_step"] == "Run `farmctl promote shop` there"
+    assert found["next_step"] == "Run `farmctl node promote shop` there"
 
     shop |= {"waits_for": "", "serving": False, "state": "PRIM", "readiness": "Ready", "vips": ["192.0.2.1"]}
     (found,) = module_problems([shop])

@@ -74,7 +74,7 @@ class Network:
         return [one.subject for one in self._here.run(examine, wanted, False, now)]
 
     def check_edit(self, edited: FarmConfig, now: FarmConfig) -> None:
-        """As `farmctl diff` and `reload` do on the first server."""
+        """As `farmctl apply --dry-run` and `reload` do on the first server."""
         self._here.run(check_node_table, edited, now)
 
     def reload_faults(self, edited: FarmConfig, now: FarmConfig) -> list[str]:

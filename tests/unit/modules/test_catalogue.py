@@ -344,7 +344,7 @@ def test_a_module_that_is_replaced_needs_no_first_copy(monkeypatch: pytest.Monke
     monkeypatch.setattr(module_add, "put_in_force", put_in_force)
 
     install.add(Session(Path()), folder, config=tmp_path / "farm.toml")
-    assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl module show db`"
+    assert put_in_force.call_args.args[2] == "module db is replaced: see `farmctl status db`"
 
 
 def test_a_folder_is_found_below_a_dead_mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

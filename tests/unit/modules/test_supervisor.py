@@ -341,7 +341,7 @@ async def test_status_names_a_slow_stop_with_its_deadline_and_the_remedy(
         monkeypatch.setattr("farmd.modules.application._SLOW_S", 0)
         (found,) = module_problems([data_of(supervisor, [])])
         assert found["text"] == "module web waits: vm has not stopped yet. farmd kills it 300 s after the stop began"
-        assert "`farmctl module forcestop web`" in found["next_step"]
+        assert "`farmctl module stop --force web`" in found["next_step"]
         ended.set()
         await end(supervisor)
         assert supervisor.waits_for.why == ""

@@ -26,7 +26,7 @@ STORED |= {"cause": "", "ordered": False, "is_over": True, "needs_help": False, 
 """As the first release has stored a story."""
 RESTART = event(7, 0, "module.restart", module="web", cause="nginx 1.2 died. It said no")
 ILL = "web on node1 was restarted, because nginx 1.2 died. It said no. It is not healthy yet: see "
-ILL += "`farmctl module show web`."
+ILL += "`farmctl status web`."
 WELL = [event(8, 9500, "module.state", module="web"), event(9, 9500, "module.share", module="web", serves=True)]
 
 
@@ -223,7 +223,7 @@ def test_a_story_goes_on_after_the_reboot_that_it_is_about(node):
 
 def test_an_open_story_of_an_earlier_release_goes_on_with_what_is_new(node):
     restart = event(7, 0, "module.restart", module="web", cause="it died")
-    known = "web on node1 was restarted, because it died. It is not healthy yet: see `farmctl module show web`."
+    known = "web on node1 was restarted, because it died. It is not healthy yet: see `farmctl status web`."
     draft = asdict(hear("node1", [restart])[0].drafts[0]) | {"known": known, "is_told": True}
     (node.folder / "unfinished").write_text(json.dumps({"after": 7, "drafts": [draft]}))
     node.events.append(restart)

@@ -145,7 +145,7 @@ def test_a_node_that_lacks_certbots_files_names_the_command_that_shares_them(mak
     first, _ = make_cluster(2, replace(SITE, validate=validate)).agents
     first.write("index.html", "ssl")
 
-    assert "farmctl certbot -d NAME --keep" in refusal(first).next_step
+    assert "farmctl cluster certbot -d NAME --keep" in refusal(first).next_step
 
 
 def test_no_node_switches_if_one_rejects_the_version_that_it_sees_at_the_path(make_cluster):

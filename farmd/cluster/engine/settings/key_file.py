@@ -30,7 +30,10 @@ def read_key_file(path: Path) -> KeyRing:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             raw = file.read(_LARGEST)
     except FileNotFoundError as error:
-        step = f"Copy it from another server of the farm. Only for a new farm, make one with `farmctl keygen {path}`"
+        step = (
+            f"Copy it from another server of the farm. Only for a new farm, make one with "
+            f"`farmctl cluster keygen {path}`"
+        )
         raise ConfigError.of_file(path, "there is no such file", step) from error
     except OSError as error:
         raise ConfigError.of_file(path, reason(error), "Run farmd as a user who may read it") from error
@@ -40,5 +43,9 @@ def read_key_file(path: Path) -> KeyRing:
             path.chmod(0o600)
         except OSError as error:
             raise ConfigError.of_file(path, cause, f"Run `chmod 600 {path}`") from error
-        log("farmd", "keys.closed", f"{path}: {cause}. It is 0600 now. If others may have read it, run `farmctl rekey`")
+        log(
+            "farmd",
+            "keys.closed",
+            f"{path}: {cause}. It is 0600 now. If others may have read it, run `farmctl cluster rekey`",
+        )
     return KeyRing.parse(decode_anyhow(raw), path)

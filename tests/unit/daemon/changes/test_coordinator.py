@@ -497,7 +497,7 @@ async def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(
 async def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_server(
     cluster: Cluster, edit: str, has_left: bool
 ) -> None:
-    """After `farmctl leave` the server has none, and such an edit is what the documents ask for."""
+    """After `farmctl node leave` the server has none, and such an edit is what the documents ask for."""
     keeper = cluster.keepers["node1"]
     keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
     folder.note_used(keeper.here()[0])
@@ -866,7 +866,7 @@ async def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_
 async def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So `farmctl remove` goes on when it is run again, and can name the disk."""
+    """So `farmctl node remove` goes on when it is run again, and can name the disk."""
     cluster = Cluster(tmp_path, 4)
     await cluster.catch_up()
     first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))

@@ -159,7 +159,7 @@ def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
     after = replace(now, weights=({**now.weights[0], NodeId(0): 50, NodeId(2): 50}, *now.weights[1:]))
     view = Mock(weights=[{**one, 0: 7, 1: 7} for one in now.weights])
     assert paragraphs(weights_warnings(now, after, view)).splitlines()[3:] == [
-        "  farmctl weight node1 7 --group default"
+        "  farmctl node weight node1 7 --group default"
     ]
 
 

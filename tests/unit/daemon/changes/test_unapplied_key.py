@@ -45,7 +45,7 @@ def test_a_key_that_the_others_do_not_know_is_put_aside(tmp_path: Path, has_same
     ring, told = start_with(tmp_path, wrong)
 
     assert ring == before.ring
-    assert "farmctl reload" in told
+    assert "farmctl node reload" in told
     assert told.endswith(f"the edited farm.key is kept as {kept}")
     assert (kept.read_text(), stat.S_IMODE(kept.stat().st_mode)) == (wrong.render(), 0o600)
     assert not (tmp_path / folder.EDITED).exists()

@@ -221,7 +221,7 @@ def test_a_forced_leave_stays_forced_when_farmd_starts_again(config, engine) -> 
 
 def test_ready_ends_a_leave_also_while_farmd_starts_again(config, engine) -> None:
     undrained = engine.said
-    assert "`farmctl ready`" in leave(engine, config, lambda: setattr(engine, "said", undrained))
+    assert "`farmctl undrain`" in leave(engine, config, lambda: setattr(engine, "said", undrained))
     assert engine.asked == ["depart"]
 
 
@@ -232,7 +232,7 @@ def test_ready_ends_a_leave_that_waits_for_its_turn(config, engine) -> None:
         engine.said = farms.report(replace(engine.view, members=frozenset({ONE, TWO})))
         asyncio.get_running_loop().call_later(0.8, setattr, engine, "said", undrained)
 
-    assert "`farmctl ready`" in leave(engine, config, ready_comes_late)
+    assert "`farmctl undrain`" in leave(engine, config, ready_comes_late)
     assert engine.asked == ["depart"]
 
 
@@ -257,7 +257,7 @@ def test_a_ready_on_another_node_ends_a_leave_whatever_follows_it(
         engine.elsewhere(kind="ready")
         engine.elsewhere(**then)
 
-    assert "`farmctl ready`" in leave(engine, config, ready)
+    assert "`farmctl undrain`" in leave(engine, config, ready)
     assert engine.asked == ["depart"]
     assert (ONE in engine.view.drained) == (then["kind"] == "drain")
 

@@ -57,9 +57,9 @@ def test_advice_to_promote_comes_with_its_command() -> None:
     status = FALSE | {"name": "m", "role": "waiting", "wanted": True, "serving": False}
     advice = {"why": "nobody is primary; promote either node", "promotion_advice": PromotionAdvice.PLAIN}
     (problem,) = mirror_problems(status | advice)
-    assert "`farmctl promote m`" in problem["next_step"]
+    assert "`farmctl node promote m`" in problem["next_step"]
     (problem,) = mirror_problems(status | advice, ["m"])
-    assert problem["next_step"] == "See `farmctl mirror status m`", "the module names its own command"
+    assert problem["next_step"] == "See `farmctl status m`", "the module names its own command"
     assert "promote" not in problem["text"]
     (problem,) = mirror_problems(status | {"why": "node 2 is primary and goes on without this replica"})
     assert "promote" not in problem["next_step"]
@@ -85,8 +85,8 @@ def test_the_advice_for_a_modules_split_brain_stops_the_application_first(mirror
     give_up = ["mirror demote m", "mirror resync m --give-up"]
     assert commands() == give_up
     mirrors.subscribe("m", MirrorsModule(("node1", "node2")))
-    give_up[1:1] = ["mirror status m", "replica at"]  # The backup.
-    assert commands() == ["module stop m", *give_up, "promote m --accept stale", "module start m"]
+    give_up[1:1] = ["status m", "replica at"]  # The backup.
+    assert commands() == ["module stop m", *give_up, "node promote m --accept stale", "module start m"]
 
 
 async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -> None:
@@ -224,7 +224,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
     for text in said:
         is_by_hand = any(words in text.lower() for words in ("demote", "promote it", "promote node"))
         assert ("`farmctl status`" in text, is_by_hand) == (has_module, not has_module), text
-    assert "`farmctl mirror status db`" in why_no_resync(alone)
+    assert "`farmctl status db`" in why_no_resync(alone)
 
 
 async def test_a_search_for_links_that_hangs_holds_no_status_up_and_gets_no_second(

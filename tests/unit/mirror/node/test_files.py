@@ -546,7 +546,7 @@ async def test_a_refused_connection_is_told_on_both_nodes(tmp_path: Path, differ
     assert not called.endswith(": ")
     assert "127.0.0.1" in calls
     assert "()" not in calls
-    assert ("need the same --id and a different --node" in called) is (differs == "mirror")
+    assert ("need the same --id and a different --number" in called) is (differs == "mirror")
     assert ("keygen" in calls) is (differs == "keys")
     assert events == []
 
