@@ -14,15 +14,15 @@ from pathlib import Path
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
 from farmd.findings.catalogue import rolling as found
-from farmd.findings.catalogue.releases import EDIT_UNDONE
-from farmd.findings.catalogue.sync import NOTHING_IS_SHARED
+from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE
 from farmd.model.rolling import CanaryData, ReleaseOrder
 from farmd.operations.archive import remove_unpacked
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, uninterrupted, wait
+from farmd.operations.progress import Progress, Steps, run, uninterrupted, wait
 from farmd.operations.release import StagedRelease
 from farmd.operations.roll_leases import NodeGone
 from farmd.operations.rolling import Roll, RollPace, well_served
+from farmd.operations.sync import sync
 
 _RELOAD_S = 0.3
 """A reload command may only send a signal. A probe right after it would ask the old workers."""
@@ -59,6 +59,7 @@ def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
+    rollout = None
     try:
         with Roll(cluster, noun, pace) as roll:
             roll.refuse_older()
@@ -67,10 +68,27 @@ def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
                 if (yield from release.prepare()):
                     roll.what = f"{noun} of {listed(order.paths or release.paths)}"
                     roll.leases.narrow(roll.what, release.paths)
-                    yield from _Rollout(roll, release, order).run()
+                    rollout = _Rollout(roll, release, order)
+                    yield from rollout.run()
+    except FarmError:
+        if order.action == "publish" and rollout is not None and rollout.is_rejected:
+            yield from _set_edit_aside(cluster, release.paths)
+        raise
     finally:
         if order.is_unpacked:
             remove_unpacked(order.source)
+
+
+def _set_edit_aside(cluster: Clients, paths: list[str]) -> Steps[None]:
+    """Move a rejected edit to `kept`. Left in place, it would be loaded by this node's next reload."""
+    try:
+        steps = run(sync(cluster, "discard", paths))
+    except FarmError as error:
+        yield Progress("back", f"the edit is still on this node: {error.cause}", kind="warning")
+        return
+    for step in steps:
+        if step["step"] == "kept" and (folder := step["values"]["folder"]):
+            yield Progress("kept", f"your edit has moved to {folder}", step["node"], step["values"], kind="remark")
 
 
 class _Rollout:
@@ -88,6 +106,8 @@ class _Rollout:
         """The switched node that has no clients."""
         self._is_proven = False
         """A node that serves the release has passed its checks."""
+        self.is_rejected = False
+        """It has failed on a node that had switched to it."""
 
     def run(self) -> Steps[None]:
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
@@ -102,6 +122,7 @@ class _Rollout:
         try:
             yield from self._roll.each(nodes, self._take_turn)
         except (FarmError, KeyboardInterrupt) as error:
+            self.is_rejected = bool(self._out)
             with uninterrupted():
                 yield from self._go_back()
             if (
@@ -109,7 +130,7 @@ class _Rollout:
                 and isinstance(error, FarmError)
                 and found.ROLL_CHECK_FAILED.matches(error)
             ):
-                raise EDIT_UNDONE.error(
+                raise SYNC_UNDONE.error(
                     version=self._release.version, peer=error.values["node"], **error.values
                 ) from error
             raise

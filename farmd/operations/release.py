@@ -47,7 +47,7 @@ class StagedRelease:
         self._ended.set()
         if not self._job.is_over:
             with suppress(FarmError):  # Without us, the job ends by itself.
-                cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else ""
+                cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "it was cancelled"
                 self._send("abort", cause=cause if self._is_new else "")
                 run(self._job.follow())
 

@@ -189,6 +189,8 @@ def sync_goes_back_if_checks_fail_after_the_reload(farm, _):
     (home(farm, "node1") / "www/shop/bad-setting").touch()
     with nobody_fails(farm):
         assert failure(farm, "sync")["finding"] == "sync-undone"
+    assert not (home(farm, "node1") / "www/shop/bad-setting").exists()
+    (home(farm, "node1") / "www/shop/bad-setting").touch()
     assert failure(farm, "sync", "--together")["finding"] == "sync-undone"
     assert not (home(farm, "node2") / "www/shop/bad-setting").exists()
     must(farm, "node1", "sync", "discard")

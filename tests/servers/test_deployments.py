@@ -167,6 +167,7 @@ class Releases:
             timed(self.site, disturbed(stage(self.site, self.application)[1], "kill -INT $!", LAST_TURN)).returncode
             == 130
         )
+        assert timed(self.site, "farmctl rollback release").returncode == 0, "it is undone already, so nothing changes"
 
 
 @pytest.mark.parametrize("application", APPLICATIONS)
@@ -222,7 +223,8 @@ def test_a_wrong_key_of_the_web_server_reaches_one_node_without_clients(site):
         done = timed(site, f"echo wrong >>{SITE_CERTIFICATE}; farmctl --json sync /etc/nginx")
         assert json.loads(done.stderr.splitlines()[-1])["data"]["finding"] == "sync-undone"
         assert "node1: has switched" not in done.stderr
-        site.run("node1", "farmctl sync discard /etc/nginx")
+        assert "wrong" not in site.run("node1", f"cat {SITE_CERTIFICATE}"), "the next reload there would load it"
+        assert site.run("node1", "tail -qn1 /var/lib/farmd/sync/kept/*-nginx/shop.pem") == "wrong\n"
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 
 from farmd.base.errors import BadRequest, FarmError, NotFound
 from farmd.findings.catalogue.rolling import ROLL_BUSY
-from farmd.findings.catalogue.sync import SYNC_UNDONE
 from farmd.findings.finding import refusal
 
 RELEASE_DOES_NOT_START = refusal(
@@ -19,9 +18,6 @@ RELEASE_COMMAND_FAILED = refusal(
     "it has failed: {cause}",
     "Fix the cause, and run the command again. farmd does not undo what it has changed in a database",
     raises=FarmError,
-)
-EDIT_UNDONE = SYNC_UNDONE.variant(
-    remedy="The edit is still on the node where you made it. Mend it and publish again, or run `farmctl sync discard`"
 )
 MIGRATION_CUT_OFF = refusal(
     "migration-cut-off",

@@ -10,7 +10,7 @@ import pytest
 from farmd.base.errors import NotFound, PeerError
 from farmd.client import Answer
 from farmd.findings.catalogue import rolling as found
-from farmd.findings.catalogue.releases import EDIT_UNDONE
+from farmd.findings.catalogue.sync import SYNC_UNDONE
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations.clients import Clients
 from farmd.operations.deploy import carry_out, find_target
@@ -226,12 +226,18 @@ def test_a_rollback_need_not_mend_a_check_that_failed_before(site):
     assert site.log[-1] == "commit"
 
 
-def test_an_edit_is_loaded_last_where_it_was_made(site):
+def test_an_edit_is_loaded_last_where_it_was_made_and_is_set_aside_if_it_fails(site, monkeypatch):
+    def sync(_, action, paths):
+        site.log.append(f"{action} {paths[0]}")
+        yield Progress(action, "")
+        return []
+
+    monkeypatch.setattr("farmd.operations.deploy.sync", sync)
     site["b"].is_primary = True
     site["b"].fails_with = "new"
-    with raises_kind(EDIT_UNDONE, peer="b"):
+    with raises_kind(SYNC_UNDONE, peer="b"):
         run(deployment("publish"))
-    assert site.log == ["c new", "b new", "b old", "c old"]
+    assert site.log == ["c new", "b new", "b old", "c old", "discard /www"]
 
 
 @pytest.mark.parametrize("stage", ["out", "serving"])
