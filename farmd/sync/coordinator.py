@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.rpc_format import Message
 from farmd.compat import sync_peers
@@ -65,6 +66,7 @@ class CommitCoordinator:
         self._channels: dict[str, SyncChannel] = {}
         self._answers: dict[str, calls.LockAnswer] = {}
         """Of the other nodes that still take part."""
+        self._newest: Mapping[str, Version] | None = None
         self.offers: dict[str, calls.NewVersion] = {}
         self.transaction = Transaction(node, self.report)
         """This node's part."""
@@ -143,6 +145,7 @@ class CommitCoordinator:
         members = self.members()
         self._channels.clear()
         self._answers.clear()
+        began_ns = boot_ns()
         for name in sorted(members):
             if name == node.me:
                 locks.enter_context(node.locked(SyncWork.PUBLISHING, LOCK_S))
@@ -161,8 +164,13 @@ class CommitCoordinator:
             for tree in self._trees:
                 if node.settings.holds(name, tree.config) and tree.path not in theirs.held:
                     return SYNC_FAILED.error(path=tree.path, me=name, cause="its configuration lacks this path")
-        # A node that has joined meanwhile may have asked the others before they were locked.
-        return None if self.members() <= members else SYNC_BUSY.error(me=node.me, work="nodes that join")
+        if not self.members() <= members:  # One that has joined may have asked the others before they were locked.
+            return SYNC_BUSY.error(me=node.me, work="nodes that join")
+        # No agent asks the others during a publication. One that has just started would not get its clients back.
+        if self._request.roll and members <= {node.me, *self._answers}:
+            self._newest = node.versions().newest
+            node.sure_ns = max(node.sure_ns, began_ns)
+        return None
 
     # -- the two phases ---------------------------------------------------------------------------------------------
 
@@ -210,7 +218,11 @@ class CommitCoordinator:
         overwrites = "overwrite" in self._request.accept
         self.transaction.roll = self._request.roll
         own = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
-        self.ask([node.me, *self._answers], calls.PrepareVersions(self.offers, overwrites, self._request.roll), own)
+        self.ask(
+            [node.me, *self._answers],
+            calls.PrepareVersions(self.offers, overwrites, self._request.roll, self._newest),
+            own,
+        )
         return True
 
     def commit(self) -> FarmError | None:

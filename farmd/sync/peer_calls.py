@@ -104,6 +104,8 @@ class PrepareVersions(SyncPeerCall[None], name="prepare"):
     offers: Mapping[str, NewVersion]
     may_overwrite: bool
     roll: Annotated[str, SPARSE] = ""
+    newest: Annotated[Mapping[str, Version] | None, SPARSE] = None
+    """With a `roll`: the newest versions that any member of the view knows of, if all have answered."""
 
 
 class SwitchTentatively(SyncPeerCall[None], name="switch"):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any
 
+from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message
@@ -53,6 +54,7 @@ class _PeerCall:
         self._held = ExitStack()
         self._transaction: Transaction | None = None
         self._versions: dict[str, Version] = {}
+        self._called_ns = boot_ns()
 
     def run(self) -> None:
         request = self._channel.receive(_FIRST_S)
@@ -143,6 +145,9 @@ class _PeerCall:
     def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
         node = self._node
         transaction.roll = call.roll
+        if call.newest is not None:
+            node.ledger.hear(call.newest)
+            node.sure_ns = max(node.sure_ns, self._called_ns)
         for path, new in call.offers.items():
             node.pending = self._versions[path] = new.version
             if (tree := node.trees.get(path)) is not None:

@@ -357,3 +357,12 @@ def test_files_that_no_program_loads_need_no_turns(make_cluster):
     cluster.agents[0].do(prefers_turns=True)
 
     assert_equal(cluster, 2)
+
+
+def test_agents_that_have_just_started_can_open_their_gates_during_a_deployment(cluster, release):
+    assert not any(agent.node.versions().is_sure for agent in cluster.agents)
+    job = Deploying(cluster.agents[0], release, roll="id")
+    job.until("prepared")
+
+    assert all(agent.node.versions().is_sure for agent in cluster.agents)
+    job.end("abort")
