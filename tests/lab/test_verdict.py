@@ -100,7 +100,7 @@ def test_another_node_tells_when_the_reporter_dies_and_a_failover_is_not_told_tw
         time.sleep(QUIET_S)
         assert site.farm.lab.api("node3").verdict().data["reporter"] == "node2"
 
-    assert "farmctl story node2-" in outage
+    assert "farmctl why node2-" in outage
     assert "farmctl help node-failed" in outage
     assert sorted(mail.startswith("node1 fell silent") for mail in site.mails) == [False, True]
 

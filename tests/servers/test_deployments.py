@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.lab, pytest.mark.timeout(1800)]
 NAMES = (f"r{number}" for number in itertools.count(2))
 SAID = "/run/said"
 LAST_TURN = "node 3 of 3"
-OPERATIONS = "good broken rollback broken hung_up broken killed interrupted broken piped"
+OPERATIONS = "good rollback broken broken hung_up broken killed interrupted broken piped"
 COMMANDS = """
 [[release]]
 path = "/var/www/node"
