@@ -142,7 +142,8 @@ class Releases:
         deploy = f"cd /srv; tar c {name} | farmctl deploy - --to /var/www/{self.application} --owner www-data"
         assert timed(self.site, deploy).returncode == 0
         assert self.site.run("node3", f"find /var/www/{self.application} ! -user www-data") == ""
-        assert self.site.run("node1", "find /var/tmp -name 'farmd-release-*'") == ""
+        unpacked = self.site.lab.server("node1").path("/var/tmp")
+        self.site.farm.wait("the unpacked archive is gone", lambda: not any(unpacked.glob("farmd-release-*")))
         self.history.append(name)
 
     def broken(self):
