@@ -15,20 +15,10 @@ from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.findings.finding import Finding
 
 
-def is_unknown_field(error: FarmError) -> bool:
-    """Whether a peer of release 80bd2e1d has refused a request because of a field that it does not know."""
-    return not error.finding and error.cause == "there is no such field"
-
-
 def engine_warning(sentence: str) -> Finding:
     """A warning of an engine that has no code here."""
     cause, _, remedy = sentence.partition(". ")
     return ENGINE_WARNING(cause=cause, remedy=remedy)
-
-
-def closed_port(rule: str) -> int:
-    """The port that a peer of release 80bd2e1d has found closed. It gives only a name, such as `tcp port 80`."""
-    return int(rule.split()[-1])
 
 
 def remedy_of(refusal: FarmError) -> str:

@@ -24,10 +24,8 @@ from farmd.joining.echo import repeating
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
-_FRAME = struct.Struct("!6s6sH4s6s6s16s")
-"""Destination, source, EtherType; question or answer; destination and source for the answer; a nonce.
-
-Only release 80bd2e1d names a source for the answer."""
+_FRAME = struct.Struct("!6s6sH4s6s6x16s")
+"""Destination, source, EtherType; question or answer; destination of the answer; unused; a nonce."""
 _ASKS, _ANSWERS = b"fjq1", b"fjr1"
 _SHORTEST, _LONGEST = 60, 2048
 _BROADCAST = b"\xff" * 6
@@ -42,9 +40,9 @@ def answering(address: Address) -> Iterator[None]:
 
         def answer() -> None:
             with contextlib.suppress(OSError):
-                _, _, _, kind, to, sender, word = _FRAME.unpack_from(wire.recv(_LONGEST).ljust(_SHORTEST, b"\0"))
+                _, _, _, kind, to, word = _FRAME.unpack_from(wire.recv(_LONGEST).ljust(_SHORTEST, b"\0"))
                 if kind == _ASKS:
-                    wire.send(_frame(to, sender if any(sender) else link.mac, _ANSWERS, word))
+                    wire.send(_frame(to, link.mac, _ANSWERS, word))
 
         with repeating(answer):
             yield
@@ -103,7 +101,7 @@ def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool
 
 
 def _frame(to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes = bytes(6)) -> bytes:
-    return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, bytes(6), word).ljust(_SHORTEST, b"\0")
+    return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, word).ljust(_SHORTEST, b"\0")
 
 
 @contextlib.contextmanager

@@ -30,7 +30,6 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.report import EngineReport
-from farmd.compat.sentences import closed_port
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
@@ -251,8 +250,7 @@ def _closed_port(node: str, port: int, *, rejects: bool = False) -> _ClosedPort:
 
 
 def _finding(found: _ClosedPort) -> Finding:
-    port = found.get("port") or closed_port(found["rule"])
-    return (PORT_REJECTS if found.get("rejects") else PORT_CLOSED)(server=found["node"], port=port)
+    return (PORT_REJECTS if found["rejects"] else PORT_CLOSED)(server=found["node"], port=found["port"])
 
 
 def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str]) -> list[Opening]:

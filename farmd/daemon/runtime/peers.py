@@ -24,7 +24,6 @@ from farmd.base.net.http_client import HttpAnswer, HttpLine, StreamPair
 from farmd.base.net.httpd import read_bytes
 from farmd.client import Answer, read_answer
 from farmd.cluster.engine.settings.key_file import read_key_file
-from farmd.compat.sentences import is_unknown_field
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.runtime.controller import Controller, ControllerStatus
@@ -117,7 +116,7 @@ class ClusterNodes(Controller):
         try:
             return read_answer(answer.status, answer.body, f"farmd on {member.name}")
         except BadRequest as error:
-            if not (NO_SUCH_FIELD.matches(error) or is_unknown_field(error)) or member == self._config.me:
+            if not NO_SUCH_FIELD.matches(error) or member == self._config.me:
                 raise
             raise PEER_TOO_OLD.error(node=member.name, field=error.subject, me=self._config.me.name) from error
 

@@ -57,7 +57,6 @@ BODY_TOO_LONG = BODY_WITHOUT_LENGTH.variant(
     text="it is longer than {most_bytes} bytes", remedy="Send a shorter one", raises=Refused
 )
 NO_SUCH_FIELD = refusal("no-such-field", "{name}", "there is no such field", "{known}", raises=BadRequest)
-"""Peers of release 80bd2e1d look for these words."""
 NO_SUCH_PARAMETER = NO_SUCH_FIELD.variant(text="there is no such parameter")
 VALUE_MISSING = refusal("value-missing", "{name}", "it is missing", "Add it, a {expected}", raises=BadRequest)
 CLIENT_MISSING = VALUE_MISSING.variant(about="client", remedy="Add ?client=IP, the address to explain")

@@ -33,7 +33,7 @@ class Nodes:
     """The server before this one has found out that this one's port 81 is closed, and one of its own."""
 
     async def call(self, *_: object, **__: object) -> Any:
-        found = [{"rule": "tcp port 81", "served": False, "why": f"{name} is closed", "node": name} for name in NAMES]
+        found = [firewall._closed_port(name, 81) | {"why": f"{name} is closed"} for name in NAMES]
         return SimpleNamespace(data={"ports": found})
 
 
