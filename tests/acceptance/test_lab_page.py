@@ -9,6 +9,7 @@ import secrets
 import socket
 import ssl
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from urllib import request
@@ -21,6 +22,7 @@ from tests.servers.documents import ROOT, blocks
 pytestmark = pytest.mark.lab
 
 PAGE = ROOT / "docs/start/lab.md"
+NODES = {"node1", "node2", "node3"}
 DEMO, BUILD, LOOK, WATCH, PULL, REMOVE, SERVERS = blocks(PAGE, "sh")  # A new block needs its test.
 
 
@@ -92,7 +94,11 @@ def test_a_reader_builds_a_lab_signs_in_pulls_a_cable_and_removes_it(reader: Rea
     assert "node2" in reader.run("farmctl lab exec node2 grep -A1 -F '[node]' /etc/farmd/farm.toml")
     assert "client1" in reader.run("if farmctl lab exec client1 farmctl status 2>&1; then exit 1; fi")
 
-    assert re.search(r"node2 +serving .* [1-9][\d.]* ", reader.run(WATCH))
+    reader.run(WATCH)
+    top = WATCH.splitlines()[-1]
+    deadline_s = time.monotonic() + 40
+    while set(re.findall(r"(node\d) +serving +\d+% +[1-9]\d*%", screen := reader.run(top))) != NODES:
+        assert time.monotonic() < deadline_s, f"not all nodes get requests:\n{screen}"
 
     assert re.search(r"node2 .* node1 and node3 took its clients over", " ".join(reader.run(PULL).split()))
     reader.run("farmctl lab heal")
