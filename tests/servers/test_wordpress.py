@@ -1,21 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The guide to WordPress on bare servers: deployments under wrk, power cuts, and a second PHP site beside it.
+"""The guide to WordPress on bare servers: deployments under load, power cuts, and a second PHP site beside it.
 
 There are 20 deployments, or 4 with `--rotate`.
 """
 
 import json
 import re
-import signal
+import secrets
 import subprocess
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
 
 import pytest
 
 from farmd.base.errors import FarmError
-from farmd.lab import load
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.model.nodes import Power
@@ -42,15 +42,7 @@ _FAULTS = (
     "sed -i /DB_USER/s/wordpress/nobody/ wp-config.php",
     "rm index.php",
 )
-_JUDGE = """
-local seen = {}
-function delay() return 100 end
-function response(status, headers, body)
-  local is_whole = status == 200 and body:find("</html>", 1, true)
-  local line = (is_whole and "page " or "wrong " .. status .. os.date(" %T ")) .. tostring(headers["Node"])
-  if not seen[line] then seen[line] = true; print(line); io.flush() end
-end
-"""
+_OUTCOME = r"\n@@ %{exitcode} %{response_code} %header{Node} %{errormsg}\n"
 _SHOP = r"""
 mkdir /var/www/shop
 echo '<?php echo "shop";' >/var/www/shop/index.php
@@ -116,7 +108,7 @@ def lab(module_servers, package):
     steps = blocks(ROOT / "docs" / GUIDE, "sh")
     follow(lab, steps[:6], "node1 node2", "node1", "node2", "node3", "node1", "node1")
     install_wordpress(lab)
-    must(lab, "node1", f"sed -i s/client-ip/client-ip-port/ {MODULE}")  # wrk has one address.
+    must(lab, "node1", f"sed -i s/client-ip/client-ip-port/ {MODULE}")  # The clients have one address.
     type_in(lab, "node1", steps[6])
     for node in PAIR:
         type_in(lab, node, recipe(GUIDE, "make-release /srv") + "sync --file-system /")
@@ -133,20 +125,39 @@ def logs(lab):
 
 
 @contextmanager
-def under_wrk(lab):
-    """Each request must get a whole page, and both nodes must have made some."""
-    script = lab.plan.directory / "judge.lua"
-    script.write_text(_JUDGE)
-    log = script.with_suffix(".log")
-    argv = ["wrk", "-t1", "-c3", "-d1200", "--timeout", "10s", "-s", str(script), "-H", "Host: www.example.com"]
-    with log.open("w") as file, subprocess.Popen(lab.command("client1", [*argv, f"http://{VIP}/"]), stdout=file) as wrk:
-        try:
-            yield
-            Farm(lab).wait("both nodes make pages", lambda: all(f"page {one}" in log.read_text() for one in PAIR))
-        finally:
-            wrk.send_signal(signal.SIGINT)
-    print(said := log.read_text())
-    assert (load.parse(said).failed, re.findall("wrong.*", said)) == (0, [])
+def under_load(lab):
+    """Three kept connections ask for pages. Each request must get a whole one, and in the end both nodes serve.
+
+    As browsers do, curl repeats a request that crosses the end of an idle connection. The servers' logs show that it
+    has repeated none that a node had begun.
+    """
+    run = secrets.token_hex(4)
+    logs = [lab.plan.directory / f"{run}-{number}" for number in range(3)]
+    options = ["-sN", "-m", "10", "--rate", "5/s", "--connect-to", f"::{VIP}:", "-w", _OUTCOME]
+
+    def outcomes():
+        found = Counter()
+        for log in logs:
+            *parts, _ = re.split(r"\n@@ (.*)\n", log.read_text(errors="replace"))
+            for page, outcome in zip(parts[::2], parts[1::2], strict=True):
+                found[outcome.strip(), "</html>" in page] += 1
+        return found
+
+    whole_pages = {(f"0 200 {node}", True) for node in PAIR}
+    with ExitStack() as stack:
+        for log in logs:
+            argv = lab.command("client1", ["curl", *options, f"{SITE}/?visit={log.name}-[1-99999]"])
+            client = stack.enter_context(subprocess.Popen(argv, stdout=stack.enter_context(log.open("w"))))
+            stack.callback(client.terminate)
+        yield
+        Farm(lab).wait("both nodes make pages", lambda: all(f"Node: {node}" in curl(lab, "-I", SITE) for node in PAIR))
+    print(seen := outcomes())
+    assert seen
+    assert set(seen) <= whole_pages
+    begun = Counter()
+    for node in PAIR:
+        begun.update(must(lab, node, f"grep -aho '{run}-[0-9-]*' /var/log/nginx/*access.log || :").split())
+    assert set(begun.values()) == {1}
 
 
 def deploy(lab, node, release, fault="true"):
@@ -190,14 +201,14 @@ def test_deployments_fail_no_request_and_a_power_cut_loses_no_upload_and_no_logi
     switched = lab.server("node2").path(f"/var/www/wordpress/{PLUGIN}")
 
     with ThreadPoolExecutor() as pool:
-        with under_wrk(lab):
+        with under_load(lab):
             deploy_each(lab, range(1, count))
             # The worst moment: the primary has all clients, and the other node an unchecked release.
             last = pool.submit(deploy, lab, "node2", count)
             Farm(lab).wait("node2 has switched", lambda: f"Release: {count}" in switched.read_text(), seconds=90)
         lab.power("node1", Power.CUT)
         wait_database(lab, "node2")
-        with under_wrk(lab):
+        with under_load(lab):
             is_deployed = last.result().returncode == 0
             must(lab, "node2", f"curl -s --retry 30 --retry-delay 1 --retry-connrefused http://{VIP}:8080/license.txt")
             urls.append(upload(lab, "alone.txt", "node2"))
