@@ -9,6 +9,7 @@ from typing import NotRequired, TypedDict
 
 ROLL_LEASE_S = 30
 """Longer than a sync agent needs to revert a release whose deployment has died."""
+ROLL_RENEW_S = ROLL_LEASE_S / 6
 DRAIN_S = 30
 """How long a node's requests get to end, unless somebody says otherwise."""
 START_S = 60

@@ -15,13 +15,12 @@ from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.model.answers import FarmStatus
 from farmd.model.nodes import MemberState, Role
-from farmd.model.rolling import ROLL_LEASE_S, RollData
+from farmd.model.rolling import ROLL_RENEW_S, RollData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import in_thread, is_restarting, retry
 
 T = TypeVar("T")
 
-_RENEW_S = ROLL_LEASE_S / 6
 _RESTART_S = 20.0
 _AGAIN_S = 0.3
 _DOUBT_S = 1.0
@@ -117,7 +116,7 @@ class RollLeases:
         return self._cluster.on(None if node == self.me else node).client()
 
     def _renew(self, node: str) -> None:
-        while not self._ended[node].wait(_RENEW_S):
+        while not self._ended[node].wait(ROLL_RENEW_S):
             with suppress(FarmError):  # The operation notices a lapse at its next call.
                 self._client(node).steer_roll(self.ident, "renew")
 

@@ -13,10 +13,11 @@ import secrets
 import signal
 import socket
 import sys
+import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -31,7 +32,7 @@ from farmd.base.net.rpc_format import Message
 from farmd.base.waiting import is_set_within
 from farmd.client import Client
 from farmd.findings.catalogue.sync import NO_SUCH_SYNC_JOB, SYNC_FAILED
-from farmd.model.rolling import CheckOutcome
+from farmd.model.rolling import ROLL_RENEW_S, CheckOutcome
 from farmd.model.sync import RejectedData, SyncJob, VersionData
 from farmd.sync import agent_calls as calls
 from farmd.sync.deployment import ReleaseJob
@@ -57,6 +58,7 @@ class SyncAgent:
         self._server = LineServer(Path(settings.socket), self._answer)
         self._node = SyncNode(settings, self._emit, self._run_checks)
         self._node.go_back_alone = self._go_back_alone
+        self._node.keeping_turn = self._keeping_turn
         self._upkeep = SyncUpkeep(self._node, partial(self._publish, {"type": ""}))
         self._jobs: dict[str, SyncJob] = {}
         self._turns: dict[str, SteeredTurns] = {}
@@ -89,6 +91,22 @@ class SyncAgent:
         from farmd.operations.orphan import go_back_alone
 
         go_back_alone(Clients(Path(self._settings.api_socket)), roll, paths, revert)
+
+    @contextmanager
+    def _keeping_turn(self, roll: str) -> Iterator[None]:
+        """Keep clients from a half-loaded release, also if the operation dies during a long command."""
+        ended = threading.Event()
+
+        def renew() -> None:
+            while roll and not ended.wait(ROLL_RENEW_S):
+                with suppress(FarmError):
+                    Client(Path(self._settings.api_socket)).steer_roll(roll, "renew")
+
+        in_thread(renew)
+        try:
+            yield
+        finally:
+            ended.set()
 
     def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
         self._publish({"type": kind, "text": text, "data": dict(data)})

@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -102,6 +102,8 @@ class SyncNode:
         self.emit = emit
         self.run_checks = run_checks
         self.go_back_alone: GoBackAlone = lambda _, __, revert: revert and revert()
+        self.keeping_turn: Callable[[str], AbstractContextManager[object]] = nullcontext
+        """Renews this node's lease of a rolling operation during a block."""
         folder = Path(settings.folder)
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self.ledger = VersionLedger(folder)

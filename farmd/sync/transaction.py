@@ -244,7 +244,7 @@ class Transaction:
         node = self._node
         if self._has_switched:
             return
-        with node.switching:
+        with node.switching, node.keeping_turn(self.roll):
             with node.failing("sync"):
                 node.ledger.update({plan.tree.path: self._unswitched(plan) for plan in self._plans})
             for plan in self._plans:
@@ -259,7 +259,7 @@ class Transaction:
         node = self._node
         if not (switched := [plan for plan in self._plans if plan.tree.is_tentative]):
             return
-        with node.switching:
+        with node.switching, node.keeping_turn(self.roll):
             for plan in switched:
                 plan.tree.is_tentative = False
                 if plan.todo and (old := node.current(plan.tree)):

@@ -17,6 +17,7 @@ from farmd.lab.plan import SITE_NAME, VIP
 from farmd.lab.site import CODE, SITE_CERTIFICATE, release_files
 from farmd.lab.visits import RequestKind
 from farmd.model.nodes import Power
+from farmd.model.rolling import ROLL_LEASE_S
 from tests.support.applications import (
     APPLICATIONS,
     MODULE_TOML,
@@ -78,6 +79,15 @@ def served(site, application):
     """The release that each node serves."""
     ask = f"curl -fsSk -D- -o/dev/null --resolve {SITE_NAME}:443:{VIP} https://{SITE_NAME}/{application}"
     return {site.run(node, f"{ask} | sed -n 's/^farm-release: //Ip'").strip() for node in site.nodes}
+
+
+def wait_until_back(site, application, releases):
+    def are_back():
+        return (
+            not any(site.farm.status(node)["rolling"] for node in site.nodes) and served(site, application) == releases
+        )
+
+    site.farm.wait("all are back", are_back, seconds=180)
 
 
 def version(site):
@@ -207,13 +217,18 @@ def test_the_nodes_go_back_in_turn_when_the_operation_is_killed(site):
         kill = "systemctl kill --signal=KILL farm-deploy"
         assert timed(site, disturbed(stage(site, "node")[1], kill, LAST_TURN)).returncode == 1
         assert "has ended without a result" in " ".join(site.run("node1", f"cat {SAID}").split())
-        site.farm.wait(
-            "all are back",
-            lambda: (
-                all(not site.farm.status(node)["rolling"] for node in site.nodes) and served(site, "node") == before
-            ),
-            seconds=180,
-        )
+        wait_until_back(site, "node", before)
+
+
+def test_no_client_gets_a_release_whose_operation_dies_during_a_long_migration(site):
+    command = f"echo began; sleep {ROLL_LEASE_S + 10}"
+    migration = f'[[release]]\npath = "/var/www/php"\nuser = "www-data"\nmigrate_command = "{command}"\n'
+    before = served(site, "php")
+    with module_with(site, lambda text: f"{text}\n{migration}"), nobody_fails(site) as crowd:
+        kill = "systemctl kill --signal=KILL farm-deploy"
+        assert timed(site, disturbed(stage(site, "php")[1], kill, "began")).returncode == 1
+        wait_until_back(site, "php", before)
+    assert {view.release for view in crowd.all_views() if view.text == "php"} == before
 
 
 def test_a_wrong_key_of_the_web_server_reaches_one_node_without_clients(site):
