@@ -131,7 +131,7 @@ def _open_panels() -> list[stat.Panel | table.Panel | timeseries.Panel | stateti
         ).axis_soft_max(0.05),
         _states(
             "Nodes",
-            "The state of each member, as the majority sees it.",
+            "The state of each node, as the majority sees it.",
             _query(
                 f"max by (farm, member) ({_numbered('farm_member_state' + _MEMBER, _MEMBER_COLOURS)})", "{{member}}"
             ),
@@ -239,7 +239,7 @@ def _folded_rows() -> dict[str, list[timeseries.Panel]]:
             ).show_points(looks.VisibilityMode.ALWAYS),
             _graph(
                 "Heartbeat age",
-                "Time since the last heartbeat of a member.",
+                "Time since the last heartbeat of a node.",
                 "s",
                 {"{{member}}": f"max by (farm, member) (farm_member_silence_seconds{_MEMBER})"},
             ),

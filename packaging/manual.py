@@ -21,16 +21,16 @@ _FILES = """\
 .SH FILES
 .TP
 .I /etc/farmd/farm.toml
-The farm, alike on every server: see \\fBfarm.toml\\fR(5).
+The cluster's configuration, alike on every node: see \\fBfarm.toml\\fR(5).
 .TP
 .I /etc/farmd/farm.key
-The cluster's key. Whoever has it can speak as any member.
+The cluster's key. Whoever has it can speak as any node.
 .TP
 .I /run/farmd/api.sock
 Where \\fBfarmd\\fR(8) takes orders; members of the group \\fIfarmd\\fR may give them.
 .TP
 .I /var/lib/farmd
-What this server remembers: events, its changes to the host, mirrors.
+What this node remembers: events, its changes to the host, mirrors.
 .TP
 .I /usr/share/farmd/manual/html
 The manual. \\fBfarmctl help\\fR shows its pages in the terminal.
@@ -92,7 +92,7 @@ def _farmd() -> str:
     command = [sys.executable, "-m", "farmd.daemon", "--help"]
     usage, _, about = subprocess.run(command, capture_output=True, text=True, check=True).stdout.partition("\n\n")
     usage = " ".join(usage.removeprefix("usage: farmd ").split())
-    parts = [_head("farmd", 8, "this server's part of a farm"), f".SH SYNOPSIS\n.B farmd\n{_escape(usage)}\n"]
+    parts = [_head("farmd", 8, "this node's part of a cluster"), f".SH SYNOPSIS\n.B farmd\n{_escape(usage)}\n"]
     return "".join([*parts, ".SH DESCRIPTION\n", _literal(about), _FILES, _see("farmctl", 1, "farm.toml", 5)])
 
 

@@ -10,6 +10,8 @@ from pathlib import Path
 
 from farmd.base.terminal import printable
 
+_STATE_WORDS = {"PRIM": "PRIMARY", "SECOND": "STANDBY", "secondary": "STANDBY"}
+
 
 def listed(names: Sequence[str]) -> str:
     """`node1, node2 and node3`."""
@@ -51,6 +53,11 @@ def with_node_name(node: str, text: str) -> str:
     Only for showing it among the texts of other nodes. A text with other words stays as it is, and is still true.
     """
     return re.sub(r"\bthis (node|server)\b", node, text).replace("this replica", f"{node}'s replica")
+
+
+def state_word(state: str) -> str:
+    """A module's state or a mirror's role, as people read it. JSON has the released values."""
+    return _STATE_WORDS.get(state, state.upper())
 
 
 def said_of(subject: str, clause: str) -> str:

@@ -27,7 +27,7 @@ class AddressCheck(ModuleProbe):
             try:
                 probe.bind((str(self._address), 0))
             except OSError:
-                raise CheckFailed(f"this server does not have {self._address}") from None
+                raise CheckFailed(f"this node does not have {self._address}") from None
         if sysctl.read(f"ipv{self._address.version}/ip_nonlocal_bind") and not interface_of(self._address):
-            raise CheckFailed(f"this server does not have {self._address}")
-        return f"this server has {self._address}"
+            raise CheckFailed(f"this node does not have {self._address}")
+        return f"this node has {self._address}"

@@ -123,7 +123,7 @@ def hang_up(writer: asyncio.StreamWriter) -> None:
 def _failure(host: str, port: int, error: OSError) -> CheckFailed:
     if isinstance(error, ConnectionRefusedError):
         is_local = any(one.port == port and one.address.is_loopback for one in listeners(Protocol.TCP))
-        hint = "; a program on this server listens on that port, but only on a loopback address" if is_local else ""
+        hint = "; a program on this node listens on that port, but only on a loopback address" if is_local else ""
         return CheckFailed(f"nothing listens on {host}:{port}{hint}")
     if isinstance(error, ssl.SSLError):
         return CheckFailed(f"{host}:{port} speaks no TLS: {error.reason}")

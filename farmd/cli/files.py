@@ -84,7 +84,7 @@ def write_new(path: Path, data: bytes) -> None:
 def _summary(config: FarmConfig) -> str:
     from farmd.config.farm.values import TIMINGS
 
-    counts = ((config.members, "member"), (config.vips, "VIP"), (config.rules, "rule"))
+    counts = ((config.members, "node"), (config.vips, "VIP"), (config.rules, "rule"))
     words = [f"{len(things)} {name}{'' if len(things) == 1 else 's'}" for things, name in counts]
     summary, timing = f"Cluster {config.farm}: {', '.join(words)}; this node is {config.me.name}.", config.timing
     if timing == TIMINGS["default"]:

@@ -6,10 +6,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from farmd.base.phrases import counted
+from farmd.base.phrases import counted, state_word
 from farmd.base.terminal import printable
 from farmd.cli.output import Style, age, table
-from farmd.operations.module_condition import fault_of, state_word
+from farmd.operations.module_condition import fault_of
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData

@@ -20,5 +20,5 @@ async def drop_unknown_handshakes(plan: PlanData, nodes: ClusterNodes) -> None:
         plan["text"] = edit(plan["text"], *edits)
         plan["notes"].append(
             f"a connection takes the place of each TLS handshake, because farmd on {listed(old)} is older or does not "
-            "answer. When all servers run this release, add the module again"
+            "answer. When all nodes run this release, add the module again"
         )

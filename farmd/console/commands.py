@@ -241,7 +241,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     name, others = member["name"], [one for one in seen.status["members"] if one["name"] != member["name"]]
     if name == seen.asked:
         raise CONSOLE_CANNOT_REMOVE_ITSELF.error(
-            node=name, others=" or ".join(one["name"] for one in others) or "another server"
+            node=name, others=" or ".join(one["name"] for one in others) or "another node"
         )
     is_gone = member["state"] in SILENT
     also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]

@@ -210,7 +210,7 @@ class DaemonBackend(ServerBackend):
         self._events.append("ready.requested", f"{member} is asked to take clients again", {"member": member})
         view, text = (await self._engine.report()).view, f"{member} takes its share again"
         if view is not None and target.id not in view.members:
-            text = f"{member} takes its share again once it has joined the farm"
+            text = f"{member} takes its share again once it has joined the cluster"
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl node weight {member} 100`"
@@ -223,14 +223,14 @@ class DaemonBackend(ServerBackend):
         """
         if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
             step = (
-                "Watch `farmctl status`. Until it is carried out, only this server can take the command back. "
-                "It is dropped if other nodes serve without this server"
+                "Watch `farmctl status`. Until it is carried out, only this node can take the command back. "
+                "It is dropped if other nodes serve without this node"
             )
             text = f"ordered, but not carried out yet: {text}. {step}"
         if any(disk_findings(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
-                "Until that is fixed, a restart of all servers may undo this command"
+                "Until that is fixed, a restart of all nodes may undo this command"
             )
         return Operation(accepted=is_done, text=text)
 
@@ -335,7 +335,7 @@ class DaemonBackend(ServerBackend):
             check_leave(Snapshot(self._config, await self._engine.report(), undone, self._movable()), unreachable)
         self.departure.begin(within_s, force=force)
         when = f"when its last connection ends, in {within_s} s at the latest" if within_s else "at once"
-        self._events.append("leave.requested", f"{self.name} leaves the farm {when}", {"within_seconds": within_s})
+        self._events.append("leave.requested", f"{self.name} leaves the cluster {when}", {"within_seconds": within_s})
         is_drained = await self.departure.has_drained()
         doing = "takes no new clients, and leaves" if within_s and is_drained else "leaves"
         still = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""

@@ -70,20 +70,20 @@ _ORDERED = "--as-ordered"
 """farmd restarts with this option after the files were applied or reloaded, or a view put them in force."""
 _LAST_WORDS = {
     Ending.STOPPED: "stopped; the engine serves on. After 30 s other nodes take this node's new clients; "
-    "after 90 s it may leave the farm, which ends its connections",
-    Ending.LEFT: "this node has left the farm",
+    "after 90 s it may leave the cluster, which ends its connections",
+    Ending.LEFT: "this node has left the cluster",
     Ending.RELOAD: "starting again with the configuration as it is now",
 }
-_DESCRIPTION = """The daemon of this server: its part in the farm, its mirrors.
+_DESCRIPTION = """The daemon of this node: its part in the cluster, its mirrors.
 
-Without a farm.toml, or with one that has only a [node] table, the server is in no farm.
+Without a farm.toml, or with one that has only a [node] table, the server is in no cluster.
 
 SIGTERM ends this process only: the filter stays attached and the engine serves on, so that farmd can be restarted under
 traffic. If farmd is not back after 30 seconds, the other nodes take this node's new clients. A minute later this node
-leaves the farm, which ends its connections.
+leaves the cluster, which ends its connections.
 
 SIGHUP (or `farmctl node reload`) makes farmd read farm.toml again. A change outside of [node] comes into force when all
-nodes have it. To take the server out of the farm use `farmctl node leave`."""
+nodes have it. To take the node out of the cluster use `farmctl node leave`."""
 
 
 def main() -> None:
@@ -118,9 +118,9 @@ def _check(path: Path, server: ServerConfig | None) -> None:
     """Print this server's name and farm. `server` is None unless this server is in no farm. Raises ConfigError."""
     if server is None:
         config = KeyedConfig.load(path).config
-        text = f"this node is {config.me.name} of farm {config.farm}"
+        text = f"this node is {config.me.name} of cluster {config.farm}"
     else:
-        text = f"{server.name} is in no farm"
+        text = f"{server.name} is in no cluster"
     sys.stdout.write(f"{path}: valid; {text}\n")
 
 

@@ -7,6 +7,7 @@ import errno
 import os
 
 from farmd.base.errors import DaemonUnreachable, FarmError
+from farmd.base.phrases import state_word
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Diagnosis, found, of_error, ok
 from farmd.findings.catalogue.doctor import (
@@ -105,7 +106,7 @@ def firewall(data: FirewallData) -> Diagnosis:
     if data["closed"]:
         return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
     if data["firewall"]:
-        return ok("firewall", f"{data['firewall']} has a rule for each port that this server needs")
+        return ok("firewall", f"{data['firewall']} has a rule for each port that this node needs")
     return ok("firewall", "neither firewalld, ufw nor nftables closes ports by default")
 
 
@@ -157,4 +158,4 @@ def mirror(status: MirrorData) -> Diagnosis:
         return found("mirror", MIRROR_NOT_SERVING(mirror=name, why=status["why"]))
     if not status["in_sync"]:
         return found("mirror", MIRROR_ONE_REPLICA(mirror=name, why=status["why"]))
-    return ok("mirror", f"mirror {name} is {status['role']}, in sync")
+    return ok("mirror", f"mirror {name} is {state_word(status['role']).lower()}, in sync")

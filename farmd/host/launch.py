@@ -199,7 +199,7 @@ class SystemdUnits:
             raise UNIT_STILL_RUNS.error(unit=unit)
         program = [sys.executable, "-I", "-m", module, *words]
         argv = systemd.detached(program, f"farmd: {unit.removeprefix('farm-')}", unit, output)
-        if failure := (await command.run(argv, "Use farmctl on a server instead")).failure:
+        if failure := (await command.run(argv, "Use farmctl on a node instead")).failure:
             raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=failure)
 
     async def end(self, program: LastingProcess) -> None:

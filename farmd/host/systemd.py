@@ -430,7 +430,7 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
 
 async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked: bool = True) -> str:
     call = f"systemctl {' '.join(arguments)}"
-    step = "On a server without systemd, give the module start and stop scripts instead of `services`"
+    step = "On a node without systemd, give the module start and stop scripts instead of `services`"
     try:
         end = await command.run(["systemctl", *arguments], step, timeout_s)
     except TimeoutError:

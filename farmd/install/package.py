@@ -16,7 +16,7 @@ from farmd.findings.catalogue.install import NOT_A_PACKAGE, PACKAGE_CUT_SHORT
 from farmd.install import rpm
 from farmd.install.layout import ARCHITECTURES, Kind
 
-WITH_PIPX = "On each such server in turn, run `pipx reinstall farmd && ~/.local/bin/farmctl node install`"
+WITH_PIPX = "On each such node in turn, run `pipx reinstall farmd && ~/.local/bin/farmctl node install`"
 """The next step for a server that has no package."""
 _AR = b"!<arch>\n"
 _AR_HEADER = struct.Struct("16s32x10s2x")

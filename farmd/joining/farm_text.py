@@ -46,18 +46,18 @@ def first(
 [farm]
 name = {json.dumps(farm)}
 key_file = "farm.key"
-profile = "exclusive"              # never two servers for one client; "available": two that lost each other both go on
-balance = "load"                   # a slow or failing server gets fewer clients; "fixed": only weights count
+profile = "exclusive"              # never two nodes for one client; "available": two that lost each other both go on
+balance = "load"                   # a slow or failing node gets fewer clients; "fixed": only weights count
 {router}
 
-{served}# The servers. A number is a server's identity, 0 to 63: never give it to another one.
+{served}# The nodes. A number is a node's identity, 0 to 63: never give it to another one.
 {edit("", Append(("member",), _table(me)))}"""
 
 
 def _vip(vip: Address, on_host: bool | None) -> str:
     table = f'[[vip]]\naddress = "{vip}"\n'
     if on_host is None:
-        about = "The shared address. farmd puts it on every server by itself; do not configure it anywhere else."
+        about = "The shared address. farmd puts it on every node by itself; do not configure it anywhere else."
         return f"# {about}\n{table}\n"
     meaning = "true: packets arrive with this destination; false: a balancer rewrites it"
     setting = f"on_host = {json.dumps(on_host)}"
@@ -74,7 +74,7 @@ name = "{"port" if service.protocol is Protocol.TCP else "udp"}-{ports}"
 vip = "{vip}"
 protocol = "{service.protocol}"
 port = {ports if ports.isdigit() else json.dumps(ports)}
-{setting:<35}# "client-ip": a client's connections go to one server; "client-ip-port" spreads them
+{setting:<35}# "client-ip": a client's connections go to one node; "client-ip-port" spreads them
 
 """
 

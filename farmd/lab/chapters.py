@@ -112,7 +112,7 @@ def distribution(story: DemoRun) -> None:
     story.figures["distribution"] = {"buckets": buckets, "connections": held, "requests_per_second": result.per_second}
     even = max(buckets.values()) - min(buckets.values()) <= 1
     story.promise("equal weights, equal shares", even, f"{min(buckets.values())} to {max(buckets.values())} buckets")
-    story.promise("healthy farm, no request fails", result.failed == 0, result.text)
+    story.promise("healthy cluster, no request fails", result.failed == 0, result.text)
 
 
 def drain(story: DemoRun, node: str) -> None:

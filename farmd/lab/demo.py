@@ -96,7 +96,7 @@ def _play(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], fig
     farm = Farm(lab)
     farm.wait_serving([host.name for host in lab.plan.serving], seconds=60)
     figures["setup_seconds"] = round(time.monotonic() - began, 1)
-    say(f"  the farm serves, {figures['setup_seconds']} s after the first namespace")
+    say(f"  the cluster serves, {figures['setup_seconds']} s after the first namespace")
     with Observer(lab.plan) as observer, Connections(lab.plan, CONNECTIONS) as connections:
         addresses = sum(len(host.addresses) for host in lab.plan.client_hosts) // 2
         say(f"  {CONNECTIONS} long-lived connections from {addresses} client addresses, a request each every 200 ms")

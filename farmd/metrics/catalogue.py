@@ -38,7 +38,7 @@ _SPECS = (
     # This node.
     _gauge("farm_up", ("role",), "1 if this node does its part: it serves under a valid lease, or votes."),
     _gauge("farm_build_info", ("version", "python"), "Always 1; the labels say which release runs."),
-    _gauge("farm_config_info", ("profile", "delivery"), "Always 1; the labels say how the farm is set up."),
+    _gauge("farm_config_info", ("profile", "delivery"), "Always 1; the labels say how the cluster is set up."),
     _gauge("farm_config_hash_info", ("hash",), "Always 1; the hash of what nodes must agree on in farm.toml."),
     _gauge("farm_phase", ("phase",), "1 for the phase that this node is in, 0 for the others."),
     _gauge("farm_exclusive", (), "0 while this node serves alone without proof that its peer does not."),
@@ -62,7 +62,7 @@ _SPECS = (
     _gauge(
         "farm_verdict_sources",
         (),
-        "How many members that have a quorum this node could ask for its verdict. Believe the node with the most.",
+        "How many nodes that have a quorum this node could ask for its verdict. Believe the node with the most.",
     ),
     _gauge("farm_problems", ("severity",), "Problems that this node reports."),
     _gauge(
@@ -96,21 +96,21 @@ _SPECS = (
     _gauge("farm_buckets", ("group",), "Buckets of a group."),
     # The members, as this node sees them.
     _gauge("farm_member_info", ("member", "number", "role", "voter"), "Always 1; who is in farm.toml."),
-    _gauge("farm_member_state", ("member", "state"), "1 for the state of a member, 0 for the others."),
-    _gauge("farm_member_state_timestamp_seconds", ("member",), "Since when a member is in its state."),
-    _gauge("farm_member_silence_seconds", ("member",), "Time since the last heartbeat of another member."),
+    _gauge("farm_member_state", ("member", "state"), "1 for the state of a node, 0 for the others."),
+    _gauge("farm_member_state_timestamp_seconds", ("member",), "Since when a node is in its state."),
+    _gauge("farm_member_silence_seconds", ("member",), "Time since the last heartbeat of another node."),
     _gauge(
         "farm_member_weight",
         ("member", "group", "kind"),
         "Weight as configured, and as it counts now: effective is 0 while drained or away.",
     ),
-    _gauge("farm_member_buckets", ("member", "group"), "Buckets that a member owns in this node's view."),
+    _gauge("farm_member_buckets", ("member", "group"), "Buckets that a node owns in this node's view."),
     _gauge(
         "farm_member_hindered",
         ("member", "group", "reason"),
-        "1 for a group of which a member takes no new clients: its application is gone, or came back just now.",
+        "1 for a group of which a node takes no new clients: its application is gone, or came back just now.",
     ),
-    _gauge("farm_member_connections", ("member",), "Connections to VIPs that live on a member."),
+    _gauge("farm_member_connections", ("member",), "Connections to VIPs that live on a node."),
     _gauge("farm_member_held_connections", ("member",), "Those of them whose bucket has moved away."),
     # This server's mirrors.
     _gauge("farm_mirror_serving", ("mirror",), "1 while applications can use a mirror on either node."),
@@ -135,7 +135,7 @@ _SPECS = (
     ),
     _counter("farm_leases_lost_total", (), "How often this node's lease ended while it served."),
     _counter("farm_engine_stalls_total", (), "How often this node's engine stood still too long."),
-    _counter("farm_mirror_stalls_total", (), "How often writes waited long for another server's disk."),
+    _counter("farm_mirror_stalls_total", (), "How often writes waited long for another node's disk."),
     _counter("farm_mirror_agents_lost_total", (), "How often a mirror's agent ended without a command."),
     _counter("farm_engine_starts_total", (), "How often farmd started an engine."),
     _counter("farm_engines_lost_total", (), "How often this node's engine ended without a command."),

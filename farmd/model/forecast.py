@@ -16,6 +16,4 @@ def in_words(start_s: float, lease_ms: int) -> str:
         wait = f"about {own_s + start_s:.1f} s, of which its start takes {start_s:.1f} s"
     else:
         wait = f"about {own_s:.1f} s and then for its start, whose length farmd does not know"
-    return (
-        f"if its server fails, clients wait {wait}. Its recovery from the crash comes on top, and grows with its load"
-    )
+    return f"if its node fails, clients wait {wait}. Its recovery from the crash comes on top, and grows with its load"

@@ -273,7 +273,7 @@ async def plan(
         notes += await _boot_notes(unit, me, wanted.other)
         notes += [
             f"WARNING: {socket} would start {unit} on the standby, too. Let the service listen by itself, and run "
-            f"`systemctl disable --now {socket}` on both servers"
+            f"`systemctl disable --now {socket}` on both nodes"
             for socket in await systemd.active_relatives(unit, "TriggeredBy", ".socket")
         ]
     text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
@@ -330,7 +330,7 @@ def _ports(
         if not _settings(entry, unit):
             raise LISTENS_ON_LOOPBACK.error(unit=unit, setting=entry.opened_by)
         notes.append(
-            f"{unit} listens only for programs on this server now. farmd will make it listen on the network, too. "
+            f"{unit} listens only for programs on this node now. farmd will make it listen on the network, too. "
             "Check that its own access rules let your clients in, and nobody else"
         )
         return (*own, *chosen)
@@ -396,7 +396,7 @@ async def _settings_to_mirror(
         named = settings_files.named_in(await systemd.properties(unit, "EnvironmentFiles", "ExecStart"))
         places += [*packaged, *settings_files.of_init_script(unit), *filter(os.path.isfile, named)]
         if not places and not folder:
-            notes.append(f"farmd could not find out where {unit} has its settings. Keep them the same on both servers")
+            notes.append(f"farmd could not find out where {unit} has its settings. Keep them the same on both nodes")
     # The instances of a template share its folder, so none of them may take that along.
     uid = 0 if "@" in unit else user_id(state.user) or processes.user_of(state.main_pid)
     return discovery.settings_to_mirror(unit, uid, places, directories, notes)
@@ -526,7 +526,7 @@ async def _name_check(vip: Address, notes: list[str]) -> str:
         async with asyncio.timeout(_POLL_S):
             await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).poll()
     except (CheckFailed, TimeoutError):
-        notes.append(f'the server does not resolve {_OWN_NAME}: add a check such as dns = "www.example.com@{vip}"')
+        notes.append(f'the node does not resolve {_OWN_NAME}: add a check such as dns = "www.example.com@{vip}"')
         return ""
     return f'dns = "{_OWN_NAME}@{vip}"'
 

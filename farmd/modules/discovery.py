@@ -33,7 +33,7 @@ def settings_to_mirror(
     notes += [f"{folder} is mirrored too, because {unit} can change its own settings" for folder in owned]
     if others := [one for one in places if one not in owned]:
         notes.append(
-            f"the settings in {listed(others)} are compared, but not mirrored. Keep them the same on both servers, "
+            f"the settings in {listed(others)} are compared, but not mirrored. Keep them the same on both nodes, "
             "or add --directory for a folder"
         )
     return owned
@@ -60,7 +60,7 @@ def data_notes(
 ) -> list[str]:
     """What may be wrong with `directories`, by the `written_folders` and by the data folders of the unit's package."""
     notes = [
-        f"WARNING: {folder} is on a memory file system, so each server loses its replica when it reboots"
+        f"WARNING: {folder} is on a memory file system, so each node loses its replica when it reboots"
         for folder in filter(datafolders.is_in_memory, directories)
     ]
     if written is None:

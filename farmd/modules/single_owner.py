@@ -77,7 +77,7 @@ class SingleOwner:
             self._lease_s = now_s if self._lease_s is None else self._lease_s
             if now_s - self._lease_s <= PATIENCE_S:
                 return seen.allowed
-            self.why, self._is_able, self.is_elsewhere = "this node hears no majority of the farm", False, True
+            self.why, self._is_able, self.is_elsewhere = "this node hears no majority of the cluster", False, True
             return False
         self._lease_s = now_s
         self._is_able = seen.me in seen.able | seen.drained

@@ -17,6 +17,7 @@ from pathlib import Path
 from farmd.base.clock import utc_text
 from farmd.base.errors import Refused
 from farmd.base.lack import is_lack
+from farmd.base.phrases import state_word
 from farmd.base.waiting import is_set_within
 from farmd.checks.probe import CheckSymptom
 from farmd.compat.sentences import has_failed_too_often
@@ -340,7 +341,7 @@ class ModuleSupervisor:
         units = (one for one in self.config.services if one not in but)
         for unit in await self._application.end_services(units, self._file.note_displaced):
             self._outside.emit(
-                "module.stray", f"had to stop {unit}: it runs on one server at a time, and farmd chooses which"
+                "module.stray", f"had to stop {unit}: it runs on one node at a time, and farmd chooses which"
             )
 
     # -- what others see --------------------------------------------------------------------------------------------
@@ -399,7 +400,7 @@ class ModuleSupervisor:
     def state(self) -> str:
         """`UP (Ready)`."""
         state, readiness = self.standing
-        return f"{state} ({readiness})"
+        return f"{state_word(state)} ({readiness})"
 
     # -- how it is done ---------------------------------------------------------------------------------------------
 

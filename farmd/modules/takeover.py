@@ -355,12 +355,12 @@ class TakeoverMachine:
         if not (self._by_itself and can_hand_over(seen)):
             return ""
         if seen.drained:
-            return "its server is drained"
+            return "its node is drained"
         if seen.is_cut_off:
-            return "clients cannot reach its server"
+            return "clients cannot reach its node"
         if seen.follows:
             return f"it follows module {seen.follows}"
-        return "its server's disk has no room left" if seen.replica.is_full else ""
+        return "its node's disk has no room left" if seen.replica.is_full else ""
 
     def _note_sync(self, now_s: float, seen: PairSeen) -> None:
         """Give the module back to its default primary when that has been in sync for a while."""
@@ -395,7 +395,7 @@ class TakeoverMachine:
         if replica.role is ReplicaRole.TARGET or (replica.connected and replica.peer_serves and not replica.is_split):
             self._nobody_since_s = self._refusal = None
             self._had_everything = replica.role is ReplicaRole.SECONDARY
-            self.state, self.why = PairState.SECOND, "" if seen.in_view else "this node is not in the farm yet"
+            self.state, self.why = PairState.SECOND, "" if seen.in_view else "this node is not in the cluster yet"
             if not replica.in_sync:
                 self.why = f"{self._peer} brings its replica up to date"
             return self._ask_a_fenced_primary(now_s, seen)
@@ -440,7 +440,9 @@ class TakeoverMachine:
         if not (seen.wanted or self._is_needed(seen)):
             return WaitReason("it is stopped on this node")
         if not seen.in_view:
-            return WaitReason("this node is not in the farm: it hears no majority", "`farmctl status` says what helps")
+            return WaitReason(
+                "this node is not in the cluster: it hears no majority", "`farmctl status` says what helps"
+            )
         if not (self._by_itself or seen.replica.served_last):
             return self._manual
         if self._only_person and not (seen.replica.connected or seen.replica.served_last):

@@ -51,7 +51,7 @@ def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
         )  # Leave most of the time for `farmctl cluster confirm`.
         text = _fate((yield from wait_in_force(cluster, made)), made)
     else:
-        yield from wait_for_voters(cluster, f"the servers use revision {made}")
+        yield from wait_for_voters(cluster, f"the nodes use revision {made}")
         text = "in force" if difference else ""
     yield Progress("in-force", text, values={"revision": made}, outcome="done", kind="result", answer=answer.raw)
 
@@ -59,7 +59,7 @@ def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
 def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -> Steps[Answer[dict[str, Any]]]:
     """Make the next revision, and wait until it is in force here. Returns farmd's answer."""
     client = patient_client(cluster)
-    answer = yield from slow_call(lambda: _submit(client, wanted), "the servers to agree")
+    answer = yield from slow_call(lambda: _submit(client, wanted), "the nodes to agree")
     made = answer.data["revision"]
     if shows_difference:
         yield from warnings_of("revision", answer.warnings, is_in_answer=True)
@@ -129,7 +129,7 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
         return bool(number > made or (number == made and now["is_in_force"]))
 
     def why() -> str:
-        no_quorum = ": this server has no majority of the voters; `farmctl status` says what to do"
+        no_quorum = ": this node has no majority of the voters; `farmctl status` says what to do"
         return no_quorum if _remedy_for_quorum(cluster) else ""
 
     within_s = _IN_FORCE_S * _slack()
@@ -222,7 +222,7 @@ def _fate(now: Mapping[str, Any], made: int) -> str:
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
-        return "nothing that the servers share has changed, so there is nothing to confirm"
+        return "nothing that the nodes share has changed, so there is nothing to confirm"
     left_s = now["confirm_left_s"]
     return f"in force; {_undoing(now['kept_by_undo'], max(0, math.floor(left_s or 0)))}"
 
@@ -232,7 +232,7 @@ def _undoing(kept: Sequence[str], left_s: int) -> str:
     from farmd.revisions.files import FARM_TOML, KEYS
 
     stay = [name for name in KEYS if name in kept]
-    stay += ["server addresses", "server names"] * (FARM_TOML in kept)
+    stay += ["node addresses", "node names"] * (FARM_TOML in kept)
     what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
     return f"{what} is taken back in {left_s} s unless you run `farmctl cluster confirm`"
 

@@ -157,7 +157,7 @@ def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> FarmE
 def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
     if first.state not in AWAY:
         raise DRAIN_NODE_LOST.error(node=last.node, state=last.state)
-    text = f"{last.node} is not in the farm ({last.state}); it stays drained when it comes back"
+    text = f"{last.node} is not in the cluster ({last.state}); it stays drained when it comes back"
     yield Progress("done", text, last.node, outcome="done", kind="remark")
 
 
@@ -194,7 +194,7 @@ def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = 
     except Refused:
         if (now := client.status()).data["phase"] != "left":
             raise
-        yield done(f"{now.node} has left the farm already", now.node)
+        yield done(f"{now.node} has left the cluster already", now.node)
         return
     node = answer.node
     yield from answered("leave", answer)
@@ -203,10 +203,10 @@ def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = 
     try:
         yield from _follow_leave(client, seen, min(wait_s, within_s + _LEAVE_MORE_S))
     except KeyboardInterrupt:
-        text = f"the node still leaves. To keep it in the farm, run `farmctl undrain {node}`"
+        text = f"the node still leaves. To keep it in the cluster, run `farmctl undrain {node}`"
         yield Progress("leave", text, node, kind="remark")
         raise
-    text = f"{node} has left the farm. `farmctl undrain {node}` or a reboot brings it back"
+    text = f"{node} has left the cluster. `farmctl undrain {node}` or a reboot brings it back"
     yield Progress("done", text, node, outcome="done")
 
 

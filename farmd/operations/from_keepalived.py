@@ -141,7 +141,7 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
 def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig]) -> None:
     if not is_managed(config):
         remedy = "Run it on a node of a cluster that `farmctl init` has made"
-        raise CANNOT_TAKE_OVER.error(cause="this server cannot change the files of other nodes", remedy=remedy)
+        raise CANNOT_TAKE_OVER.error(cause="this node cannot change the files of other nodes", remedy=remedy)
     refuse_other_edits(cluster, config, _SWITCH)
     now = reader.load(config)
     known = {module.name: module for module in now.modules}

@@ -62,9 +62,11 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
             yield from _take_out(cluster, member, alone=alone_now)
     with _advise_rerun(node):
         yield from _rekey(cluster, others, alone=alone)
-    yield from wait_for_voters(cluster, f"{node} is no longer a member")
+    yield from wait_for_voters(cluster, f"{node} is no longer in the cluster")
     yield from warn_of_missing_vote(cluster)
-    yield done(f"{node} is no longer a member. To remove farmd from it, run `farmctl node uninstall --purge` there.")
+    yield done(
+        f"{node} is no longer in the cluster. To remove farmd from it, run `farmctl node uninstall --purge` there."
+    )
 
 
 def replace_member(
@@ -89,7 +91,7 @@ def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False)
     _check_away(others, force)
     _check_web(cluster, _present(others))
     yield from _rekey(cluster, others, alone=alone)
-    yield done("all servers use the new keys")
+    yield done("all nodes use the new keys")
 
 
 def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
@@ -111,7 +113,7 @@ def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[Non
         raise
     except FarmError:
         if was_drained_for_it:
-            text = f"{node} stays drained. If it is still a member and should serve, run `farmctl undrain {node}`"
+            text = f"{node} stays drained. If it is still in the cluster and should serve, run `farmctl undrain {node}`"
             yield Progress("drain", text, node)
         raise
 

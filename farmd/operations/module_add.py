@@ -92,8 +92,8 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
         if data_here:
             text += f"\nWhen {wanted.other} has a replica, `farmctl status` says whether it has passed a drill"
         if not data_here and not had_mirror and has_mirror(folder):
-            text += f"\nThen, on the server with the data: farmctl node promote {name} --accept first"
-            remark = "a new mirror's application does not start until you say which server has the right files"
+            text += f"\nThen, on the node with the data: farmctl node promote {name} --accept first"
+            remark = "a new mirror's application does not start until you say which node has the right files"
             yield Progress("first-copy", remark, kind="remark")
         if not had_mirror and has_mirror(folder):
             yield Progress("backup", _backup_remark(folder), kind="remark")

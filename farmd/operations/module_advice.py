@@ -14,9 +14,9 @@ from farmd.model.answers import ModuleData
 def advice_after_removal(
     module: ModuleData,
     replica: Mapping[str, Any],
-    stopped_on: str = "all servers",
+    stopped_on: str = "all nodes",
     was: str = "",
-    me: str = "this server",
+    me: str = "this node",
 ) -> str:
     """The end of the message of `remove`: how to run the application without farmd, and where its data are.
 
@@ -30,27 +30,27 @@ def advice_after_removal(
         by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
         return f"{stopped}. `farmctl rollback` brings the module back{by_hand}"
     name, has_data = module["name"], replica.get("generation", "0") != "0"
-    peer = module.get("peer", "the other server")
+    peer = module.get("peer", "the other node")
     if has_data and "primary" not in (replica["role"], was) and not replica["peer"]["connected"]:
         raise PEER_MAY_BE_NEWER.error(module=name, peer=peer)
     then = _out_of_image(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
     if has_data and not replica["peer"].get("connected"):
         then += f".\nIts mirror has no connection to {peer}"
-        then += ".\nYou cannot add the module again while that server is off, or a firewall blocks the mirror's port"
+        then += ".\nYou cannot add the module again while that node is off, or a firewall blocks the mirror's port"
     where = server_with_data(module, replica, was, me)
     if not module["services"]:
         return f"{then}{stopped}.\nUse the data on {where}"
     then += ".\nfarmd no longer overrides the settings of the application's systemd units"
-    then += ".\nClients reach the application at its server's address, not at the VIP"
+    then += ".\nClients reach the application at its node's address, not at the VIP"
     if any(unit.startswith("postgresql") for unit in module["services"]):
         then += ".\nFor that, postgresql.conf needs listen_addresses = '*', which farmd no longer sets"
-    return f"{then}.\nNeither server runs it any more. To go on without farmd, run this on {where}: {start}"
+    return f"{then}.\nNeither node runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
 def _out_of_image(replica: Mapping[str, Any]) -> str:
     place = replica["directory"]
     return (
-        f".\nEach server copies the files out of the image. It has finished when `farmctl status --verbose` no longer "
+        f".\nEach node copies the files out of the image. It has finished when `farmctl status --verbose` no longer "
         f"lists the mirror.\nIf {place} then holds only {IMAGE_FILE}, for example because the disk was full, run: "
         f"mount -o loop {place}/{IMAGE_FILE} {place}"
     )
@@ -63,9 +63,9 @@ def _is_new(replica: Mapping[str, Any]) -> bool:
 def server_with_data(module: ModuleData, replica: Mapping[str, Any], was: str, me: str) -> str:
     """Which of a mirror's two servers has all data, and why: the one with the newer replica, or else the last
     primary."""
-    peer, theirs = module.get("peer", "the other server"), replica.get("peer", {})
+    peer, theirs = module.get("peer", "the other node"), replica.get("peer", {})
     if _is_new(replica) and (module.get("first_on") or theirs["connected"]):
-        return f"{module.get('first_on') or 'the server that ran it before'}, as the other server never got a copy"
+        return f"{module.get('first_on') or 'the node that ran it before'}, as the other node never got a copy"
     # A replica without a generation may hold anything: its application may have run without farmd.
     newer = None if "0" in (replica.get("generation"), theirs.get("generation")) else replica.get("newer")
     if newer in ("this", "peer"):
@@ -78,4 +78,4 @@ def server_with_data(module: ModuleData, replica: Mapping[str, Any], was: str, m
             return f"{me if role == 'primary' else peer}, which ran it last"
     if newer == "neither" and replica.get("history"):
         return f"{me if replica['history'][-1]['node'] == replica['node'] else peer}, which ran it last"
-    return "the server that ran it last: the other server may lack data"
+    return "the node that ran it last: the other node may lack data"

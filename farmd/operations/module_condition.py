@@ -5,18 +5,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from farmd.base.phrases import state_word
 from farmd.base.terminal import printable
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
-
-_WORDS = {"PRIM": "PRIMARY", "SECOND": "STANDBY", "secondary": "STANDBY"}
-
-
-def state_word(state: str) -> str:
-    """A module's state or a mirror's role, as people read it. JSON has the released values."""
-    return _WORDS.get(state, state.upper())
 
 
 def fault_of(module: ModuleData) -> str:

@@ -44,7 +44,7 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     if not (folder := config.absolute().parent / "modules" / module).is_dir():
         raise MODULE_FOLDER_MISSING.error(module=module, folder=folder)
     answer = client.module(module)
-    data, where = answer.data, "all servers" if is_cluster else "this server"
+    data, where = answer.data, "all nodes" if is_cluster else "this node"
     if operator.is_present and not operator.yes:
         operator.agree(f"This stops the application of {module} on {where}. Remove the module?")
     if is_cluster:

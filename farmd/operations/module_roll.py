@@ -8,7 +8,7 @@ from contextlib import suppress
 from math import inf
 
 from farmd.base.errors import NotFound
-from farmd.base.phrases import listed
+from farmd.base.phrases import listed, state_word
 from farmd.base.terminal import printable
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START, MODULE_TIMED_OUT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.findings.catalogue.rolling import RESTART_MISSED, ROLL_SCRIPT_FAILED
@@ -106,7 +106,7 @@ def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, 
         cause = data["waits_for"] or next((one["text"] for one in data["checks"] if one["state"] != "up"), "")
         late = MODULE_TIMED_OUT.error(
             module=module,
-            state=data["state"],
+            state=state_word(data["state"]),
             readiness=data["readiness"],
             within_s=within_s,
             waits_for=printable(cause),

@@ -67,7 +67,7 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
         yield from _upgrade_one(client, name, fitting[name], offered[fitting[name]])
     if not away:
         yield from _renew_mirrors(clients)
-    yield done(f"all servers {f'but {listed(away)} ' if away else ''}run the new version")
+    yield done(f"all nodes {f'but {listed(away)} ' if away else ''}run the new version")
 
 
 def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:

@@ -69,7 +69,7 @@ class RegisterServer:
             if self._disk_failure != before:
                 news = f"cannot vote: {self._disk_failure}" if self._disk_failure else "can vote again"
                 with contextlib.suppress(OSError):  # The log may lie on that disk.
-                    sys.stderr.write(f"registers: this server {news}\n")
+                    sys.stderr.write(f"registers: this node {news}\n")
             await asyncio.sleep(_PROBE_S)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, era: int = 0) -> None:
@@ -183,7 +183,7 @@ def main() -> None:
     parser.add_argument("--listen", required=True, metavar="HOST:PORT")
     parser.add_argument("--folder", required=True, type=Path)
     parser.add_argument("--keys", required=True, type=Path)
-    parser.add_argument("--alone", action="store_true", help="this server decides alone, as a mirror's witness")
+    parser.add_argument("--alone", action="store_true", help="this node decides alone, as a mirror's witness")
     arguments = parser.parse_args()
     try:
         keys = _usable_keys(arguments.keys, is_alone=arguments.alone)

@@ -124,7 +124,7 @@ def _read(path: Path) -> Cell:
         if int(checksum, 16) == zlib.crc32(text):
             return read_cell(json.loads(text))
     voter_set = path.parents[2] / VOTER_SET_FILE
-    step = f"Delete it and {voter_set}, and restart farmd: this server then votes as one with a new disk"
+    step = f"Delete it and {voter_set}, and restart farmd: this node then votes as one with a new disk"
     if not voter_set.exists():  # A mirror's own witness.
         step = "Delete it: the mirror's primary writes it again"
     raise ValueError(f"{path} is damaged. {step}")

@@ -49,5 +49,5 @@ def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     """A sentence if a person has made the draft's node primary and accepted a loss."""
     for one in draft.own(moments):
         if (word := one.data.get("accept")) in ("stale", "inconsistent"):
-            return (f"A person forced its start with --accept {word}, so writes of the other server may be missing",)
+            return (f"A person forced its start with --accept {word}, so writes of the other node may be missing",)
     return ()

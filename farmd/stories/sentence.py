@@ -387,7 +387,7 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) ->
     moving = [name for name in down if last.get(name) == ModuleEventType.TAKES_OVER]
     dead = [name for name in down if name not in moving]
     first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
-    pending = (f"Another server began to take {listed(moving)} over",) if moving else ()
+    pending = (f"Another node began to take {listed(moving)} over",) if moving else ()
     if not done:  # The node that took the clients over may not have reported yet.
         return StoryText(cause, (first, *pending), needs_help=bool(dead))
     slowest = max(done, key=lambda one: one.failover_ms)

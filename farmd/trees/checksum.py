@@ -183,7 +183,7 @@ _SECRET_BYTES = 192
 _DIGEST = struct.Struct(">QQ")
 _HEAD = struct.Struct("=III")
 _PEER_ERRORS = {errno.EPROTO, errno.ECONNRESET, errno.EPIPE, errno.ETIMEDOUT}
-_UNMOUNT = "Unmount what is mounted at or below that path in the secondary's copy (`findmnt`), then run it again"
+_UNMOUNT = "Unmount what is mounted at or below that path in the standby's copy (`findmnt`), then run it again"
 _NEXT_STEPS = {
     errno.ENOSPC: "Free space there, then run it again: what was copied is kept",
     errno.EDQUOT: "Raise the quota, then run it again: what was copied is kept",

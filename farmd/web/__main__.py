@@ -89,7 +89,7 @@ def main() -> None:
     """Until SIGTERM."""
     parser = argparse.ArgumentParser(prog="farm-web")
     parser.add_argument(
-        "--folder", type=Path, default=DEFAULT_CONFIG.parent, help="the folder with this server's certificate"
+        "--folder", type=Path, default=DEFAULT_CONFIG.parent, help="the folder with this node's certificate"
     )
     parser.add_argument(
         "--socket",

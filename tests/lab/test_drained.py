@@ -96,7 +96,7 @@ def test_a_node_that_leaves_waits_for_its_connections(make_farm: MakeFarm) -> No
         assert since.whole, since
         assert since.open_by_node["node2"] == before.open_by_node["node2"] > 0
         said = [problem["text"] for problem in farm.status("node2")["problems"]]
-        assert any(text.startswith("node2 leaves the farm when its last connection ends") for text in said), said
+        assert any(text.startswith("node2 leaves the cluster when its last connection ends") for text in said), said
         assert all(unhealthy(farm.status(node)) for node in NODES), "`status --wait` must hold the next reboot back"
     farm.wait("node2 has left", lambda: state_of(farm, "node2") == "left")
     farm.wait("its farmd has ended", lambda: part_pid(farm, "node2", ProcessRole.DAEMON) is None)
@@ -184,7 +184,7 @@ def test_orders_that_all_nodes_get_at_the_same_moment_leave_a_node_for_new_clien
 
     def leaving() -> list[str]:
         shown = [problem["text"] for problem in farm.status("node1")["problems"]]
-        return sorted(text.split()[0] for text in shown if "leaves the farm" in text)
+        return sorted(text.split()[0] for text in shown if "leaves the cluster" in text)
 
     def everywhere(order: Callable[[Client, str], object]) -> None:
         with ThreadPoolExecutor(len(NODES)) as pool:

@@ -323,7 +323,7 @@ def test_a_host_that_has_the_virtual_mac_is_named(calm_farm: Farm) -> None:
         on(calm_farm, "client2", "ip", "link", "set", "eth0", "address", VIRTUAL_MAC.hex(":"))
         calm_farm.lab.exec("client2", ["ping", "-c1", "-W1", "10.77.0.253"])  # nobody is there: asked for by broadcast
         address = calm_farm.lab.plan.host("client2").addresses[0].ip
-        wait_first_problem(calm_farm, "node1", f"{address} sends from the farm's virtual MAC")
+        wait_first_problem(calm_farm, "node1", f"{address} sends from the cluster's virtual MAC")
     finally:
         on(calm_farm, "client2", "ip", "link", "set", "eth0", "address", mac)
 

@@ -48,7 +48,7 @@ def test_a_light_module_runs_on_one_node_and_moves(make_farm: MakeFarm) -> None:
     farm.wait("nothing is wrong", lambda: not any(farm.status(node)["problems"] for node in web.nodes))
 
     standby = next(node for node in web.nodes if node != first)
-    assert [one["text"] for one in farm.events(standby) if "SECOND" in one["text"]] == ["web is SECOND (Ready)"]
+    assert [one["text"] for one in farm.events(standby) if "STANDBY" in one["text"]] == ["web is STANDBY (Ready)"]
     farm.lab.api(first).set_weight(standby, 50)
     (member,) = (one for one in farm.status(first)["members"] if one["name"] == standby)
     assert {one["group"]: one["weight"] for one in member["groups"] if one["weight"] != 50} == {"web": 0}

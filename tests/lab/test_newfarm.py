@@ -33,7 +33,7 @@ def test_a_new_farm_serves_when_a_server_that_never_started_is_taken_out(monkeyp
         rewrite(farm, NODES, without)
         reload(farm, NODES)
         farm.wait_serving(NODES, seconds=60)
-        assert "If the farm runs already, add node1 there first" in step
+        assert "If the cluster runs already, add node1 there first" in step
         assert [one["type"] for one in farm.events("node1")].count("engine.replaced") == 1
     finally:
         lab.down()

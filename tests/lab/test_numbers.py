@@ -49,5 +49,5 @@ def test_a_new_server_whose_farm_toml_names_only_itself_does_not_serve_beside_th
     farm.lab.start("node3")
 
     log = path.with_name("farmd.log")
-    farm.wait("node3 says why it does not serve", lambda: "it does not name member" in log.read_text(), seconds=60)
+    farm.wait("node3 says why it does not serve", lambda: "it does not name node" in log.read_text(), seconds=60)
     farm.wait_serving(["node1", "node2"])

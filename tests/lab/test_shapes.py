@@ -118,7 +118,7 @@ def test_an_available_farm_of_two_survives_its_peer(make_farm: MakeFarm) -> None
         farm.wait_serving(["node2"], seconds=PATIENCE_S)
         status = farm.status("node2")
         assert not status["exclusive"]
-        assert any("the other server serves, too" in problem["text"] for problem in status["problems"])
+        assert any("the other node serves, too" in problem["text"] for problem in status["problems"])
         farm.lab.link_up("node1")
         farm.wait_serving(["node1", "node2"], seconds=60)
         farm.wait("both prove it again", lambda: farm.status("node2")["exclusive"], seconds=PATIENCE_S)

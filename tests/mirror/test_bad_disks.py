@@ -67,7 +67,7 @@ def test_an_idle_primary_whose_xfs_shuts_down_hands_over_at_once() -> None:
         run("xfs_io", "-x", "-c", "shutdown", one.second)
         two.wait("primary", lambda status: status["role"] == "primary", 20)  # Before a checkpoint would notice it.
         trouble = two.wait("told of it", lambda status: "cannot be confined" in status["trouble"])["trouble"]
-        assert "A disk of the receiving server has failed" in trouble
+        assert "A disk of the receiving node has failed" in trouble
         two.ctl("stop")
         why = one.wait("alone", lambda status: status["role"] == "waiting" and not status["peer"]["connected"])["why"]
         assert "until its file system is repaired" in why

@@ -696,7 +696,7 @@ def test_removing_the_package_shows_why_leave_fails_unless_there_is_no_cluster(t
     command = ["env", f"SAID={said}", "sh", "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
 
-    assert (done.stdout, done.stderr) == ("data\n", "farmctl: node1: this server has left the farm.\n" * has_left)
+    assert (done.stdout, done.stderr) == ("data\n", "farmctl: node1: this node has left the cluster.\n" * has_left)
 
 
 def test_the_package_can_be_purged_and_every_file_of_a_mirror_stays(tmp_path: Path) -> None:

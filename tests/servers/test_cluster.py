@@ -106,7 +106,7 @@ def test_another_version_comes_server_by_server_from_the_console(lab: Lab, packa
 
     upgraded = [(one["node"], one["values"]["version"]) for one in state["steps"] if one["step"] == "upgraded"]
     assert upgraded == [("node2", "9.9.9"), ("node3", "9.9.9"), ("node1", "9.9.9")]
-    assert state["of_all"].endswith("all servers run the new version")
+    assert state["of_all"].endswith("all nodes run the new version")
     Farm(lab).wait("the end is logged", lambda: outcomes() == ["done"], seconds=60)
     Farm(lab).wait("the console says so", lambda: "node1 runs 9.9.9" in browse(lab, "/upgrade"), seconds=60)
     for node in NODES:
@@ -161,7 +161,7 @@ def test_a_server_that_has_left_stays_out_until_it_is_called_back(lab: Lab) -> N
 @variant
 def test_a_ready_does_not_cut_the_drain_of_a_reboot_short(lab: Lab) -> None:
     def leaves() -> bool:
-        return "node2 leaves the farm" in lab.server("node1").run(["farmctl", "status"]).stdout
+        return "node2 leaves the cluster" in lab.server("node1").run(["farmctl", "status"]).stdout
 
     with Connections(lab.plan, 60, ports=(PORT_BY_ADDRESS,)) as connections, ThreadPoolExecutor() as pool:
         before, rebooted = connections.tally(), pool.submit(lab.power, "node2", Power.REBOOT)
@@ -213,7 +213,7 @@ def test_a_removal_reports_its_steps_and_the_server_is_refused(lab: Lab) -> None
         removal = ended(lab, lambda: api._call("GET", "/v1/errands/removal", "Errand"))
         Farm(lab).wait_serving(NODES[:2], seconds=60)
     assert [one["values"]["keys"] for one in removal["steps"] if one["step"] == "rekey"] == ["add", "use", "drop"]
-    assert "node3 is no longer a member" in removal["text"]
+    assert "node3 is no longer in the cluster" in removal["text"]
     lab.server("node3").run(["systemctl", "restart", "farmd"])
     time.sleep(5)
     assert [member["name"] for member in Farm(lab).status("node1")["members"]] == NODES[:2]
@@ -230,6 +230,6 @@ def test_a_cluster_that_lost_all_servers_comes_back_from_its_backup(lab: Lab) ->
 
     for node in NODES[:2]:
         lab.server(node).path("/var/tmp/saved").write_bytes(saved)
-        assert "is a member again" in ctl(lab, node, "restore", "/var/tmp/saved")
+        assert "is back in the cluster" in ctl(lab, node, "restore", "/var/tmp/saved")
 
     Farm(lab).wait_serving(NODES[:2], seconds=120)

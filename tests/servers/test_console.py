@@ -134,5 +134,5 @@ def test_a_server_leaves_the_cluster(lab: Lab, person: Person, password: str) ->
     person.page.get_by_role("button", name="Remove it").click()
     person.page.get_by_label("Password").wait_for(timeout=300_000)  # The cluster has new keys.
     person.sign_in("ops", password)
-    person.reads("node3 is no longer a member", seconds=300)
+    person.reads("node3 is no longer in the cluster", seconds=300)
     Farm(lab).wait("two are left", lambda: len(Farm(lab).status("node2")["members"]) == 2, seconds=60)

@@ -227,7 +227,7 @@ def test_while_etcd_is_away_the_primary_goes_on_and_nobody_takes_over(
         etcd.send_signal(signal.SIGSTOP)
         try:
             for each in PAIR:
-                wait_said(lab, each, "no tiebreaker: if the other server fails now, this one stops serving, too")
+                wait_said(lab, each, "no tiebreaker: if the other node fails now, this one stops serving, too")
             go_on(lab, told)
             with without_power(lab, node):
                 stays_out(lab, other(node))

@@ -70,7 +70,7 @@ def test_a_database_that_starts_at_boot_finds_the_guard_mount(make_servers: Make
     must(lab, "node2", "farmctl", "mirror", "cover")  # A running mirror is no failure.
     must(lab, "node2", "systemctl", "stop", "farmd")
     refused = lab.server("node2").run(["dpkg", "--remove", "farmd"])
-    assert "this server is the primary of mirror db" in refused.stderr
+    assert "this node is the primary of mirror db" in refused.stderr
     psql(lab, "node2", "INSERT INTO t VALUES (0)")
     must(lab, "node2", "systemctl", "start", "farmd")
     wait_for(lab, "node2", "farmctl", "mirror", "status", "--check")

@@ -68,7 +68,7 @@ def test_a_removed_module_gives_its_files_back_on_both_servers(lab: Lab) -> None
     assert "out of the image" in said
     assert f"run this on {primary}" in said
     for back in (["rollback"], ["module", "undo", "db"]):
-        assert "on the server with the data" in lab.server("node1").run(["farmctl", *back]).stderr
+        assert "on the node with the data" in lab.server("node1").run(["farmctl", *back]).stderr
     for node in PAIR:
         must(lab, node, "timeout", "120", "sh", "-c", "while farmctl mirror status db; [ $? != 4 ]; do sleep 1; done")
         assert "farmd.image" not in must(lab, node, "ls", DATA)

@@ -204,7 +204,7 @@ class FakeFarmd(ServerBackend):
         for one in self.current["members"]:
             if one["name"] == name:
                 return one
-        raise NotFound(f"node {name}", "the farm has no such member", "It has node1, node2, node3")
+        raise NotFound(f"node {name}", "the cluster has no such node", "It has node1, node2, node3")
 
 
 class Served:

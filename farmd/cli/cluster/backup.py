@@ -99,6 +99,6 @@ def restore(
             replace_file(place, others[other].encode(), mode=mode, group=place.parent.stat().st_gid)
     start_units()
     session.done(
-        f"{name} is a member again; the cluster serves as soon as all its nodes have started: see `farmctl status`",
+        f"{name} is back in the cluster, which serves as soon as all its nodes have started: see `farmctl status`",
         node=name,
     )

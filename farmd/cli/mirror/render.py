@@ -7,10 +7,9 @@ import shlex
 from pathlib import Path
 from typing import Any
 
-from farmd.base.phrases import counted, duration, in_bytes, listed
+from farmd.base.phrases import counted, duration, in_bytes, listed, state_word
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import LINK_LEAVES_MIRROR
-from farmd.operations.module_condition import state_word
 
 _WIDTH = 24
 _ANY = ("", "*", "0.0.0.0", "::")

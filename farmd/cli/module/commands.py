@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError, NotFound
+from farmd.base.phrases import state_word
 from farmd.cli.options import (
     AcceptOption,
     CheckTimeoutOption,
@@ -29,7 +30,7 @@ from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
 from farmd.model.rolling import DRAIN_S, START_S
-from farmd.operations.module_condition import condition, require_started, start_failure, state_word
+from farmd.operations.module_condition import condition, require_started, start_failure
 from farmd.operations.module_roll import restart_in_turn, run_in_turn
 from farmd.operations.progress import wait_until
 from farmd.operations.rolling import RollPace

@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from farmd.base.phrases import counted, duration, some_of
+from farmd.base.phrases import counted, duration, some_of, state_word
 from farmd.base.terminal import printable
 from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
 from farmd.findings.trials import drill_summary, failure_of
 from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.operations.module_condition import fault_of, state_word
+from farmd.operations.module_condition import fault_of
 from farmd.traffic.rates import count_text, percent_text, time_text
 
 if TYPE_CHECKING:

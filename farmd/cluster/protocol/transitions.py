@@ -14,7 +14,7 @@ PHASE_TRANSITIONS: Transitions = {
     (Phase.WAITING, Phase.JOINING): "START of a view without this node",
     (Phase.JOINING, Phase.WAITING): "a new view has not started yet",
     (ANY, Phase.LEAVING): "told to leave",
-    (Phase.LEAVING, Phase.CLOSED): "the farm goes on without it, or does not say so in time",
+    (Phase.LEAVING, Phase.CLOSED): "the cluster goes on without it, or does not say so in time",
 }
 """The core keeps no phase: `status` works it out."""
 

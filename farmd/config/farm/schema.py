@@ -127,7 +127,7 @@ def _mac(value: object) -> bytes:
         )
     mac = bytes.fromhex(re.sub("[:-]", "", text))
     if not any(mac) or mac == b"\xff" * 6:
-        raise refuse(f"is {text}, which no farm can have", 'Write one such as "02:fa:00:00:00:01".')
+        raise refuse(f"is {text}, which no cluster can have", 'Write one such as "02:fa:00:00:00:01".')
     return mac
 
 

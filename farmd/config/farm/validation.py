@@ -71,8 +71,8 @@ def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _
 
 
 def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> ValidationError:
-    listed = f"The members are {', '.join(known)}."
-    return ValidationError(path, f'there is no member "{name}"', suggestion(name, known, listed), part)
+    listed = f"The nodes are {', '.join(known)}."
+    return ValidationError(path, f'there is no node "{name}"', suggestion(name, known, listed), part)
 
 
 def _timing(file: FarmFile) -> Iterator[ValidationError]:
@@ -123,7 +123,7 @@ def _outside(
 def _members(file: FarmFile) -> Iterator[ValidationError]:
     names = ((("member", i, "name"), member.name, "") for i, member in enumerate(file.member))
     for path, name, _ in _repeated(names):
-        yield ValidationError(path, f'two members are named "{name}"', "Give each member a name of its own.")
+        yield ValidationError(path, f'two nodes are named "{name}"', "Give each node a name of its own.")
     numbers = ((("member", i, "number"), member.number, member.name) for i, member in enumerate(file.member))
     taken = {member.number for member in file.member}
     free = min(set(range(len(taken) + 1)) - taken)
@@ -132,7 +132,7 @@ def _members(file: FarmFile) -> Iterator[ValidationError]:
             path, f'{number} is already the number of "{owner}"', f"Choose a free one, such as {free}."
         )
     if all(member.role is Role.WITNESS for member in file.member):
-        yield ValidationError(("member", 0, "role"), "every member is a witness", 'Give at least one the role "node".')
+        yield ValidationError(("member", 0, "role"), "every node is a witness", 'Give at least one the role "node".')
 
 
 def _addresses(file: FarmFile) -> Iterator[ValidationError]:
@@ -143,7 +143,7 @@ def _addresses(file: FarmFile) -> Iterator[ValidationError]:
     ]
     for path, address, owner in _repeated(entries):
         yield ValidationError(
-            path, f'{address} is already an address of "{owner}"', "Give each member its own addresses."
+            path, f'{address} is already an address of "{owner}"', "Give each node its own addresses."
         )
     expected = [address.version for address in file.member[0].addresses]
     for path, address, _ in entries:
@@ -151,7 +151,7 @@ def _addresses(file: FarmFile) -> Iterator[ValidationError]:
         if place < len(expected) and address.version != expected[place]:
             first = file.member[0]
             cause = f'{address} is IPv{address.version}, but "{first.name}" has IPv{expected[place]} in this place'
-            yield ValidationError(path, cause, "List the addresses of every member in the same order of networks.")
+            yield ValidationError(path, cause, "List the addresses of every node in the same order of networks.")
 
 
 def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
@@ -160,13 +160,11 @@ def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
     me = next((member for member in file.member if member.name == name), None)
     if me is None and file.node.name:
         # No "Did you mean": a similar name may be another server's.
-        step = f"The members are {', '.join(known)}. To rename a server, edit [node] and [[member]] on that server."
-        yield ValidationError(("node", "name"), f'there is no member "{name}"', step)
+        step = f"The nodes are {', '.join(known)}. To rename a node, edit [node] and [[member]] on that node."
+        yield ValidationError(("node", "name"), f'there is no node "{name}"', step)
     elif me is None:
         step = f'Add name = "..." to [node]: one of {", ".join(known)}.'
-        yield ValidationError(
-            ("node",), f'this host is named "{name}", but no member has that name', step, EntryPart.KEY
-        )
+        yield ValidationError(("node",), f'this host is named "{name}", but no node has that name', step, EntryPart.KEY)
     elif me.role is Role.WITNESS and file.node.interfaces:
         step = "Remove interfaces: only nodes filter."
         yield ValidationError(
@@ -183,7 +181,7 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
         witnesses = sum(member.role is Role.WITNESS for member in file.member)
         if witnesses > MAX_VOTERS:
             yield ValidationError(
-                ("member",), f"there are {witnesses} witnesses", f"A farm has at most {MAX_VOTERS} voters."
+                ("member",), f"there are {witnesses} witnesses", f"A cluster has at most {MAX_VOTERS} voters."
             )
         return
     for i, name in enumerate(file.farm.voters):
@@ -193,10 +191,10 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(path, f'"{name}" is listed twice', "Remove one of the two.")
     if len(file.farm.voters) > MAX_VOTERS:
         cause = f"there are {len(file.farm.voters)} voters, more than {MAX_VOTERS}"
-        yield ValidationError(here, cause, "Name an odd number of members, or leave voters out.", EntryPart.KEY)
+        yield ValidationError(here, cause, "Name an odd number of nodes, or leave voters out.", EntryPart.KEY)
     for i, member in enumerate(file.member):
         if member.role is Role.WITNESS and member.name not in file.farm.voters:
-            step = "Add it to voters in [farm], or remove the member."
+            step = "Add it to voters in [farm], or remove the node."
             yield ValidationError(
                 ("member", i, "role"), f'"{member.name}" is a witness but not a voter, so it does nothing', step
             )
@@ -214,7 +212,7 @@ def _profile(file: FarmFile) -> Iterator[ValidationError]:
     if nodes != 2 or witnesses:
         count = counted(nodes, "node")
         count += f" and {counted(witnesses, 'witness', 'witnesses')}" if witnesses else ""
-        step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a server fails.'
+        step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a node fails.'
         step = 'Add the second node, or use profile = "exclusive".' if len(file.member) < 2 else step
         yield ValidationError(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
     if file.farm.gateway is None:
@@ -251,7 +249,7 @@ def _vips(file: FarmFile) -> Iterator[ValidationError]:
     for path, address, _ in entries:
         if address in owners and file.farm.delivery is not Delivery.EXTERNAL:
             step = "A VIP is an address that no host has by itself."
-            yield ValidationError(path, f'VIP {address} is an address of member "{owners[address]}"', step)
+            yield ValidationError(path, f'VIP {address} is an address of node "{owners[address]}"', step)
         if address.is_link_local:
             yield ValidationError(path, f"VIP {address} is link-local", "Take an address that clients can route to.")
         if address == file.farm.gateway:
@@ -264,7 +262,7 @@ def _vips(file: FarmFile) -> Iterator[ValidationError]:
             )
     if file.farm.gateway in owners:
         step = "Name the router that clients' packets come through."
-        cause = f'the gateway is member "{owners[file.farm.gateway]}"'
+        cause = f'the gateway is node "{owners[file.farm.gateway]}"'
         yield ValidationError(("farm", "gateway"), cause, step)
 
 
@@ -280,7 +278,7 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError
         yield ValidationError(last, cause, "Let rules that move together share a group or a module.")
     elif len(groups) > MAX_GROUPS:
         cause = f'more than {MAX_GROUPS} groups exist, counting each module that has clients or is of mode "light"'
-        yield ValidationError(last, cause, "Run some of them in a second farm.")
+        yield ValidationError(last, cause, "Run some of them in a second cluster.")
     nodes = {member.name: member.weight for member in file.member if member.role is Role.NODE}
     witnesses = {member.name for member in file.member if member.role is Role.WITNESS}
     for i, group in enumerate(file.group):
@@ -299,7 +297,7 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError
             )
     if nodes and not any(nodes.values()):
         step = "Give at least one node a weight above 0."
-        yield ValidationError(("member", 0, "weight"), "every member's weight is 0, so nobody would serve", step)
+        yield ValidationError(("member", 0, "weight"), "every node's weight is 0, so nobody would serve", step)
 
 
 def _rules(file: FarmFile) -> Iterator[ValidationError]:

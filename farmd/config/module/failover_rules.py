@@ -142,7 +142,7 @@ class _RuleParser:
         if "." in word:
             raise RuleError(
                 at,
-                f'a rule cannot set "{word}": farmd itself decides between the servers',
+                f'a rule cannot set "{word}": farmd itself decides between the nodes',
                 "Leave the rule out, or use restart(), stopstart(), swap(), stop() or wait()",
             )
         known = [action.value for action in ModuleAction if action is not ModuleAction.NONE]
@@ -181,8 +181,8 @@ class _RuleParser:
         at = self._place()
         name = self._word("a resource such as tcp.web")
         if name.startswith(REMOTE) and not self._has_peer:
-            cause = f'"{name}" is about the other one of two servers, which only modules of mode mirror have'
-            raise RuleError(at, cause, "Leave the rule out, or name a resource of this server")
+            cause = f'"{name}" is about the other one of two nodes, which only modules of mode mirror have'
+            raise RuleError(at, cause, "Leave the rule out, or name a resource of this node")
         name = name.removeprefix("local.")
         if name == "cluster":
             self._take("(")

@@ -141,7 +141,7 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
                 is_for_cloud = path.name.startswith(("aws", "azure-", "gcp-"))
                 package = "resource-agents for clouds" if is_for_cloud else "resource-agents"
                 step = f"{install_advice(package)} on every node of the module"
-            cause = f"there is no agent {agent.agent if agent.agent.startswith('bin/') else path} on this server"
+            cause = f"there is no agent {agent.agent if agent.agent.startswith('bin/') else path} on this node"
             yield ValidationError(("ocf", i, "agent"), cause, suggestion(path.name, known, f"{step}."))
             continue
         try:

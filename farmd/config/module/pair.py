@@ -163,10 +163,10 @@ def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[P
         if not pair.nodes:
             two = ", ".join(sorted(nodes))
             step = f'Write nodes = ["...", "..."] with two of {two}, or for a package --set NODES=A,B.'
-            yield Problem(place, 0, 0, f"a mirror needs exactly two nodes, and the farm has {len(nodes)}", step)
+            yield Problem(place, 0, 0, f"a mirror needs exactly two nodes, and the cluster has {len(nodes)}", step)
         for name in (name for name in (*pair.nodes, pair.default_primary) if name and name not in nodes):
             step = f"Name two of {', '.join(sorted(nodes))}."
-            yield Problem(place, 0, 0, f'"{name}" is not a node of this farm', step)
+            yield Problem(place, 0, 0, f'"{name}" is not a node of this cluster', step)
         for other, theirs in before:
             if not {*pair.nodes} & {*theirs.nodes}:
                 continue

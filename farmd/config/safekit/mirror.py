@@ -29,7 +29,7 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
             wrong(element, f'dir="{path[:60]}" is not a directory', f"{step}.")
     if not found:
         step = 'Write `--set DIRECTORY=/srv/data`, or add <rfs><replicated dir="..."/>.'
-        wrong(service, "nothing says which directories both servers should have", step)
+        wrong(service, "nothing says which directories both nodes should have", step)
     nodes = re.findall(r"[^,\s]+", service.attributes.get("nodes", ""))
     port = service.attributes.get("port", str(MIRROR_PORT))
     if len(set(nodes)) not in (0, 2) or len(nodes) > 2:

@@ -48,7 +48,7 @@ _STANDBY = ("second", "sec")
 _NEVER = {ModuleMode.FARM: ("prim", *_STANDBY), ModuleMode.LIGHT: _STANDBY, ModuleMode.MIRROR: _STANDBY}
 """Roles that no node with the application has: what is for them never runs."""
 _ONE_VIP, _FIRST_VIP = "Write one of the <virtual_addr>, or *.", "Give the module one: `--set VIRTUAL_IP=...`."
-_CHAIN = 'Write a power in that range. If the other servers should only wait for the first to fail, use mode="light".'
+_CHAIN = 'Write a power in that range. If the other nodes should only wait for the first to fail, use mode="light".'
 _HANDLER = (
     'For a handler of your own write action="restart" with restart_services="...", '
     "or a <custom> check whose script does the handler's work."

@@ -54,7 +54,7 @@ def _not(says: str, *harmless: str) -> SafeWord:
 
 
 _DONE, _IDLE, _NOT = WordEffect.DONE, WordEffect.IDLE, WordEffect.NOT_HERE
-_MEMBERSHIP = _idle("the farm's own heartbeats tell who is there")
+_MEMBERSHIP = _idle("the cluster's own heartbeats tell who is there")
 _ANNOUNCE = _idle("farmd announces VIPs by itself where that is needed")
 _COPY = _idle("the mirror paces, packs and repeats by itself")
 _RFS = (
@@ -71,12 +71,12 @@ _TO = SafeTag(
     _DONE,
     "what is checked",
     {
-        "addr": _done("the address; a module is looked up on this server only, whatever is written here"),
+        "addr": _done("the address; a module is looked up on this node only, whatever is written here"),
         "port": _done("the port"),
         "interval": _EVERY,
         "timeout": _PATIENCE,
         "local_addr": _done("an address of the interface"),
-        "secure": _idle("modules are asked on this server, not over the network"),
+        "secure": _idle("modules are asked on this node, not over the network"),
     },
 )
 
@@ -92,28 +92,26 @@ TAGS: dict[str, SafeTag] = {
         "one application",
         {
             "mode": _done("farm: on every node; light: on one node at a time; mirror: on one of two nodes"),
-            "boot": _done("whether it starts with the server"),
+            "boot": _done("whether it starts with the node"),
             "boot_delay": _done("how long it waits then"),
             "failover": _done("off: only a person makes a new primary"),
             "defaultprim": _done("the node that gets the module back when both replicas are in sync"),
             "maxloop": _done("restarts because of failures before the module stops"),
             "loop_interval": _done("the time in which they are counted"),
-            "automatic_reboot": _not(
-                "farmd never reboots a server; systemd can: see FailureAction= of the unit", "off"
-            ),
+            "automatic_reboot": _not("farmd never reboots a node; systemd can: see FailureAction= of the unit", "off"),
         },
         ("farm", "heart", "vip", "rfs", "user", "vhost", "errd", "check", "failover"),
     ),
     "farm": SafeTag(
         _IDLE,
-        "the farm's own heartbeats tell who is there",
+        "the cluster's own heartbeats tell who is there",
         dict.fromkeys(("port", "pulse", "mlost_count", "slost_count"), _MEMBERSHIP),
         ("lan",),
     ),
     "lan": SafeTag(_IDLE, "farm.toml names the networks of heartbeats", {"name": _MEMBERSHIP}),
     "heart": SafeTag(
         _IDLE,
-        "the farm's own heartbeats tell who is there",
+        "the cluster's own heartbeats tell who is there",
         dict.fromkeys(("port", "pulse", "timeout", "permanent_arp"), _MEMBERSHIP),
         ("heartbeat",),
     ),
@@ -135,7 +133,7 @@ TAGS: dict[str, SafeTag] = {
         },
         ("replicated", "flow"),
     ),
-    "flow": SafeTag(_IDLE, "the first address of each member is used", {"name": _MEMBERSHIP}),
+    "flow": SafeTag(_IDLE, "the first address of each node is used", {"name": _MEMBERSHIP}),
     "replicated": SafeTag(
         _DONE,
         "a directory",
@@ -178,7 +176,7 @@ TAGS: dict[str, SafeTag] = {
         "VIPs that all nodes share",
         {
             "type": _idle("`delivery` in farm.toml says how packets reach the nodes"),
-            "addr": _not("the virtual MAC is the farm's: write virtual_mac in farm.toml"),
+            "addr": _not("the virtual MAC is the cluster's: write virtual_mac in farm.toml"),
         },
         ("virtual_addr",),
     ),
@@ -191,7 +189,7 @@ TAGS: dict[str, SafeTag] = {
         {
             "addr": _done("its address; if it is empty, `--set VIRTUAL_IP=...`"),
             "where": _idle("VIPs are on the loopback interface of every node, behind the filter"),
-            "check": _done("stopstart if this server loses the address"),
+            "check": _done("stopstart if this node loses the address"),
             "connections": _idle("`farmctl status` counts connections anyway"),
             "netmask": _idle("a VIP on the loopback interface needs none"),
         },
@@ -254,17 +252,17 @@ TAGS: dict[str, SafeTag] = {
     ),
     "ping": SafeTag(_DONE, "whether an address answers", {"ident": _IDENT, "when": _WHEN, "action": _ACTION}, ("to",)),
     "intf": SafeTag(_DONE, "whether an interface has a carrier", {"ident": _IDENT, "when": _WHEN}, ("to",)),
-    "ip": SafeTag(_DONE, "whether this server has an address", {"ident": _IDENT, "when": _WHEN}, ("to",)),
+    "ip": SafeTag(_DONE, "whether this node has an address", {"ident": _IDENT, "when": _WHEN}, ("to",)),
     "custom": SafeTag(
         _DONE,
         "a script that keeps running and sets its resource by `safekit set`",
         {"ident": _IDENT, "when": _WHEN, "exec": _done("the script"), "arg": _done("its arguments"), "action": _ACTION},
     ),
-    "module": SafeTag(_DONE, "another module on this server", {"name": _done("its name"), "ident": _IDENT}, ("to",)),
+    "module": SafeTag(_DONE, "another module on this node", {"name": _done("its name"), "ident": _IDENT}, ("to",)),
     "splitbrain": SafeTag(
         _IDLE,
-        "a majority of the farm's voters decides who serves",
-        dict.fromkeys(("ident", "exec", "arg"), _idle("the farm's voters are asked")),
+        "a majority of the cluster's voters decides who serves",
+        dict.fromkeys(("ident", "exec", "arg"), _idle("the cluster's voters are asked")),
     ),
     "to": _TO,
     "failover": SafeTag(

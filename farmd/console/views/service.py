@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from farmd.base.phrases import state_word
 from farmd.console.seen import Seen, share
 from farmd.console.texts import ended, moment, say, some
 from farmd.console.views import story
@@ -149,7 +150,7 @@ def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tupl
     if "ack" in report:
         found.append((say("data.returns"), say(f"data.ack_{report['ack']}")))
     states = [(node, seen.module(service.name, node), replica) for node, replica in replicas.reports.items()]
-    said = (f"{node} {replica['role'] if module is None else module['state']}" for node, module, replica in states)
+    said = (f"{node} {state_word(module['state'] if module else replica['role'])}" for node, module, replica in states)
     found.append((say("data.states"), ", ".join(said)))
     return [*found, (say("data.generation"), report["generation"])] if "generation" in report else found
 

@@ -61,7 +61,7 @@ class ServerCertificate(Controller):
 
     def _report(self, *, is_renewed: bool) -> None:
         if is_renewed:
-            self._emit("certificate.renewed", f"this server has a new certificate for {self._address}")
+            self._emit("certificate.renewed", f"this node has a new certificate for {self._address}")
 
     async def show(self) -> ControllerStatus:
         """Warn of certificates that expire soon and that only a person can renew."""

@@ -19,7 +19,7 @@ from starlette.requests import Request
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
-from farmd.base.phrases import listed
+from farmd.base.phrases import listed, state_word
 from farmd.base.tasks import Tasks
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
@@ -252,7 +252,7 @@ def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
 
 
 def _said(states: Mapping[str, tuple[str, str]]) -> str:
-    said = ", ".join(f"{name} is {state} ({readiness})" for name, (state, readiness) in states.items())
+    said = ", ".join(f"{name} is {state_word(state)} ({readiness})" for name, (state, readiness) in states.items())
     return said or "no node that has it answers"
 
 

@@ -106,7 +106,7 @@ class SupportRoutes(Controller):
 async def _answer(argv: list[str], left_s: float) -> str:
     """The command's output, or a line that says why there is none."""
     if left_s <= 0:
-        return f"{argv[0]} was not run: this server was too slow\n"
+        return f"{argv[0]} was not run: this node was too slow\n"
     try:
         end = await command.run(argv, "", min(_COMMAND_S, left_s))
     except KernelError as error:

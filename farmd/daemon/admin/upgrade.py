@@ -166,7 +166,7 @@ class PackageUpgrade(Controller):
             await begin(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
         else:
             await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
-        where = " on all servers" if everywhere else ""
+        where = " on all nodes" if everywhere else ""
         self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
         return {"version": (await _installed())[0], "state": "starting"}
 
@@ -223,7 +223,7 @@ async def _installed() -> tuple[str, str]:
 
 
 async def _run(*argv: str) -> str:
-    end = await command.run([*argv], "Upgrade this server by hand")
+    end = await command.run([*argv], "Upgrade this node by hand")
     if end.failure:
         raise UPGRADE_FAILED.error(program=argv[0], cause=end.failure)
     return end.output

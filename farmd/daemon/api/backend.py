@@ -109,7 +109,7 @@ class ServerBackend:
             raise self.outside()
         await self._daemon.reload_edit()
         self._daemon.joins_again = True
-        return Operation(accepted=True, text=f"{member} joins the farm again")
+        return Operation(accepted=True, text=f"{member} joins the cluster again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Refused."""

@@ -206,7 +206,7 @@ class _Api:
                     step = (
                         f"The cluster's keys are being changed, or {self._backend.name} cannot read its farm.key. "
                         "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl cluster rekey` "
-                        "on a server"
+                        "on a node"
                     )
             if only and only != await _digest(request):  # The body is read only if the caller has a pass.
                 raise PASS_FOR_ANOTHER_REQUEST.error()

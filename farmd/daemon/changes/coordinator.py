@@ -284,7 +284,7 @@ class ChangeCoordinator:
                 await self.take(undo)
             except FarmError as error:
                 if self.newest().rank <= undo.rank:  # Otherwise a confirmation has come at the last moment.
-                    self._note_unfit(undo, error.cause, f"this server cannot undo revision {newest.number}: {error}")
+                    self._note_unfit(undo, error.cause, f"this node cannot undo revision {newest.number}: {error}")
 
     def confirm_left_s(self) -> float | None:
         """How long the newest revision still waits for `farmctl cluster confirm`; None if it does not."""
@@ -312,7 +312,7 @@ class ChangeCoordinator:
                     else:
                         self._strange_ns = self._strange_ns or boot_ns()
                         if boot_ns() - self._strange_ns >= _REKEYING_NS:
-                            self.exclusion = f"{member.name} has other keys than this server"
+                            self.exclusion = f"{member.name} has other keys than this node"
                 raise
             self.exclusion = ""
             self._strange_ns = 0
@@ -332,8 +332,8 @@ class ChangeCoordinator:
             if not is_member:
                 if (await self.heard()).get(member.id) is not None:
                     return  # The peer sends heartbeats to this server: a reload has added it, and makes no revision.
-                self.exclusion = f"revision {new.number} of the configuration has no member {me.name}"
-            text = f"this server cannot use revision {new.number}, which {member.name} has: {error}"
+                self.exclusion = f"revision {new.number} of the configuration has no node {me.name}"
+            text = f"this node cannot use revision {new.number}, which {member.name} has: {error}"
             self._note_unfit(new, error.cause if is_member else "", text)
 
     def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:

@@ -36,7 +36,7 @@ def back_to(
         raise ONLY_MEMBERS_DIFFER.error(number=number)
     if back == files and back != old:
         raise ONLY_KEYS_DIFFER.error(number=number)
-    kept = ["the keys"] * (earlier != old) + ["the servers and their addresses"] * (back != earlier)
+    kept = ["the keys"] * (earlier != old) + ["the nodes and their addresses"] * (back != earlier)
     return back, f"back to revision {number}" + (f", except for {', '.join(kept)}" if kept else "")
 
 

@@ -243,12 +243,12 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
     there = [link.name for link in interfaces.every()]
     step = f"There are: {', '.join(sorted(there)) or 'none'}."
     wrong = [
-        ValidationError(("node", "interfaces", place), f'this server has no interface "{name}"', step)
+        ValidationError(("node", "interfaces", place), f'this node has no interface "{name}"', step)
         for place, name in enumerate(edited.interfaces)
         if name not in (*there, *now.interfaces)
     ]
     if edited.me.name != now.me.name and addresses.places().keys().isdisjoint(edited.me.addresses):
-        cause = f"this server is {now.me.name}, and has no address of {edited.me.name}"
+        cause = f"this node is {now.me.name}, and has no address of {edited.me.name}"
         wrong.append(ValidationError(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:
         raise config_error(wrong, read_text(edited.path), edited.path)
@@ -262,7 +262,7 @@ def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
 
     With another value, farmd would attach a new filter or start a new engine, which ends this server's connections.
     """
-    cause = "its value is not the one that farmd runs with, and a change of it ends this server's connections"
+    cause = "its value is not the one that farmd runs with, and a change of it ends this node's connections"
     step = "Write the old value again. To change it, run `farmctl node leave` here, edit the file, then restart farmd."
     keys = [key for key in ("attach_mode", "pin_dir", "engine_socket") if getattr(edited, key) != getattr(now, key)]
     if wrong := [ValidationError(("node", key), f'"{key}" in [node]: {cause}', step) for key in keys]:

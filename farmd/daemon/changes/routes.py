@@ -256,7 +256,7 @@ class ConfigurationRoutes(Controller):
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
             return _said(made.new, lead + self._nothing_new(made.new) + own, "")
-        text = f"revision {made.new.number} is on all servers"
+        text = f"revision {made.new.number} is on all nodes"
         members = view.members if view and not made.failures else ()
         serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]
         if made.failures:
@@ -383,7 +383,7 @@ class ConfigurationRoutes(Controller):
     async def _take(self, _: Request, body: TakeBody) -> Operation:
         new = _revision(body.revision)
         await self._coordinator.take(new, needs_lock=True, begins=body.first)
-        return Operation(accepted=True, text=f"this server uses revision {new.number}")
+        return Operation(accepted=True, text=f"this node uses revision {new.number}")
 
     async def _newest(self, _: Request, body: NewestBody) -> Mapping[str, Any]:
         """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""

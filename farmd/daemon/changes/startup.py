@@ -36,7 +36,7 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
     try:
         install(path, archive)
     except FarmError as error:
-        log("farmd", "configuration.late", f"this server starts with its previous configuration: {error}")
+        log("farmd", "configuration.late", f"this node starts with its previous configuration: {error}")
     newest, files, checked = None, None, archive.take_checked() if as_ordered else None
     with suppress(FarmError):
         newest, files = load_files(path)

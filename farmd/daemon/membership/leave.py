@@ -202,7 +202,7 @@ class Departure:
         try:
             await self._engine.request(Leave())
             self._forget()
-            self._emit(EventType.LEAVE_BEGUN, f"{self._config.me.name} leaves the farm now")
+            self._emit(EventType.LEAVE_BEGUN, f"{self._config.me.name} leaves the cluster now")
         except FarmError as error:
             self._engine.leaving = False
             self._emit(EventType.LEAVE_FAILED, str(error))
@@ -230,7 +230,7 @@ class Departure:
 
     def _stay(self, why: FarmError) -> None:
         self._forget()
-        self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the farm: {why.cause}", event_of(why))
+        self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the cluster: {why.cause}", event_of(why))
 
     def _forget(self) -> None:
         self._written = ""

@@ -142,9 +142,7 @@ class Registers(Controller):
                 await asyncio.sleep(_NEW_DISK_S)
                 if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
-                    self._emit(
-                        "registers.filled", "this server has copied the registers of all mirrors to its new disk"
-                    )
+                    self._emit("registers.filled", "this node has copied the registers of all mirrors to its new disk")
 
     async def _copied(self, copy: CopyRegisters) -> bool:
         try:

@@ -46,7 +46,7 @@ _UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclud
 class ServerNames:
     """The name of this server, and the members of its farm if it is in one."""
 
-    own: str = "this server"
+    own: str = "this node"
     members: tuple[Member, ...] = ()
 
     def of(self, config: MirrorConfig) -> tuple[str, str]:
@@ -75,7 +75,7 @@ def will_restart_text(name: str, server: str) -> str:
 
 def disk_advice(failure: BaseException) -> str:
     """The next step if an agent does not start because of its disk; else ""."""
-    advice = "See `dmesg` and repair that disk. Until then only the other server can be primary"
+    advice = "See `dmesg` and repair that disk. Until then only the other node can be primary"
     return advice if _is_disk_error(failure) else ""
 
 

@@ -248,7 +248,7 @@ class OcfAgents(Controller):
         if end.is_good and not agent.routes_vip:  # A wrong route is the owner's to repair.
             stop = await self._supervisor.agents.stop_stray(agent, self._is_forbidden)
             if stop is not None and stop.is_good:
-                self._emit_about("module.stray", f"had to stop agent {agent.name}: it runs on one server at a time")
+                self._emit_about("module.stray", f"had to stop agent {agent.name}: it runs on one node at a time")
             elif stop is not None:
                 end, is_fit = stop, False
         text = f"agent {agent.name} has passed its probe" if is_fit else end.text

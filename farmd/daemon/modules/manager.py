@@ -92,9 +92,9 @@ _COMMANDS = {
 _SWITCHES = {
     "pause": "has its checks paused",
     "resume": "has its checks running again",
-    "boot-on": "starts when this server does",
-    "boot-off": "does not start when this server does",
-    "boot-auto": "starts when this server does, if it ran before",
+    "boot-on": "starts when this node does",
+    "boot-off": "does not start when this node does",
+    "boot-auto": "starts when this node does, if it ran before",
 }
 _PAIR_COMMANDS = {
     "swap": "is handed over to its other node",
@@ -302,7 +302,7 @@ class ModuleManager(Controller):
                 for name, pair in self._pairs.items():
                     services = self._supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
-                    tasks.create_task(keep_running(self._trials[name], self._daemon.emit), name=f"trials of {name}")
+                    tasks.create_task(keep_running(self._trials[name], self._daemon.emit), name=f"drills of {name}")
         finally:
             for supervisor in self._supervisors.values():
                 supervisor.end()
@@ -536,7 +536,7 @@ class ModuleManager(Controller):
         if pair is not None and pair.doubts(supervisor.standing[0]):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
-            where = f"on this server. If it is in a replicated file, fix it on {pair.peer}"
+            where = f"on this node. If it is in a replicated file, fix it on {pair.peer}"
             data["way_out"] = f"Fix that {where}. Then run `farmctl module start {name}` here"
         return data
 

@@ -115,7 +115,7 @@ def compared(here: Sequence[Mapping[str, int]], there: Sequence[Mapping[str, int
             notes.append(f"{standby} has no {kind} {listed(lacking)}: install the application there")
         if unclear:
             notes.append(
-                f"the {kind} {listed(unclear)} has a number on one server that another owner of these files has on the "
+                f"the {kind} {listed(unclear)} has a number on one node that another owner of these files has on the "
                 "other. farmd cannot tell their files apart: see `farmctl help switchover-refused`"
             )
     if names := sorted({*found[0], *found[1]}):

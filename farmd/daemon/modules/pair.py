@@ -134,7 +134,7 @@ class PrimaryStandby(Controller, Placement):
             self._peer.name,
             manual=None
             if pair.by_itself
-            else WaitReason(_MANUAL.format(peer=self._peer.name), f"Run {promote_command(mirror.name)} on this server"),
+            else WaitReason(_MANUAL.format(peer=self._peer.name), f"Run {promote_command(mirror.name)} on this node"),
             peer_is_default=pair.default_primary == self._peer.name
             and not followed_by(supervisor.config, config.modules),
             only_person=without_register(self._peer.name, mirror),
@@ -446,7 +446,10 @@ class PrimaryStandby(Controller, Placement):
         """
         self._unanswered_requests += 1
         try:
-            path, cause = f"{module_path(self._supervisor.config.name)}/swap", f"{self._peer.name} was not in the farm"
+            path, cause = (
+                f"{module_path(self._supervisor.config.name)}/swap",
+                f"{self._peer.name} was not in the cluster",
+            )
             await self._nodes.call(self._peer.name, "POST", path, to_json(CommandBody(cause)), within_s=_ASK_S)
             self._unanswered_requests = 0
         except Refused:

@@ -119,7 +119,7 @@ def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
     if old:
         data["notes"].append(
             f"{standby} will not try the application by itself, because farmd on {listed(old)} is older or does not "
-            'answer. When all servers run this release, add `trial = "auto"` with `farmctl module edit`'
+            'answer. When all nodes run this release, add `trial = "auto"` with `farmctl module edit`'
         )
     else:
         data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
@@ -138,7 +138,7 @@ async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Seq
     if old and (found.checks or found.reloads):  # Those members lack the key `host`, and the scripts.
         data["notes"].append(
             f"sites get no checks and reloads of their own, because farmd on {listed(old)} is older or does not "
-            "answer. When all servers run this release, add the module again"
+            "answer. When all nodes run this release, add the module again"
         )
         found = replace(found, checks=[], reloads=[])
     services = Set(("services",), [*found.services, *planned.services])
@@ -171,7 +171,7 @@ def _propose_balance(
         lines = listed([f"`{key} = {inline(value)}`" for key, value in settings.items()])
         data["notes"].append(
             f"shares will not follow load, because farmd on {listed(old)} is older or does not answer. "
-            f"When all servers run this release, add {lines} with `farmctl module edit`"
+            f"When all nodes run this release, add {lines} with `farmctl module edit`"
         )
         return
     data["text"] = edit(data["text"], *(Set((key,), value) for key, value in settings.items()), file=MODULE_FILE)
@@ -216,7 +216,7 @@ def refuse_unfit_standby(config: FarmConfig, other: str) -> None:
     others = [node.name for node in config.nodes if node != config.me]
     if other not in others:
         step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
-        cause = "that is not one of the other servers of this cluster"
+        cause = "that is not one of the other nodes of this cluster"
         if any(one.name == other and one not in config.nodes for one in config.members):
             cause = "a witness only votes, and keeps no replica"
         raise INVALID_STANDBY.error(other=other, cause=cause, remedy=step)
@@ -272,7 +272,7 @@ async def examine_other(
     better: a stale replica has the newest files as soon as somebody starts its database. That doubt is only for a
     mirror that `is_new`: else this server is the primary.
     """
-    doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this server's"
+    doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this node's"
     body = to_json(DirectoriesBody("\n".join(directories)))
     try:
         answer, found = await asyncio.gather(
@@ -285,12 +285,12 @@ async def examine_other(
         return OtherData(note, doubt if was_mirrored and is_new else "")
     there, here = int(answer.data["bytes"]), found["bytes"]
     if not there:
-        return OtherData(f"{other} has nothing in these directories, and gets this server's {in_bytes(here)}")
+        return OtherData(f"{other} has nothing in these directories, and gets this node's {in_bytes(here)}")
     theirs, ours = in_bytes(there), in_bytes(here)
-    note = f"WARNING: {other} sets aside the {theirs} that it has in these directories, and gets this server's {ours}"
+    note = f"WARNING: {other} sets aside the {theirs} that it has in these directories, and gets this node's {ours}"
     if is_new and (found.get("was_mirrored") or answer.data.get("was_mirrored")):  # One may be newly installed.
         return OtherData(note, doubt)
-    loses = f"{other} has more data there ({theirs}) than this server ({ours})"
+    loses = f"{other} has more data there ({theirs}) than this node ({ours})"
     return OtherData(note, loses if there > here + _FRESH_BYTES or not (here or is_new) else "")
 
 

@@ -226,7 +226,7 @@ class PairReadiness(Controller):
 
     async def _check_as_secondary(self) -> str:
         """Returns why the application could not start on this server, or ""."""
-        self._show(found := await self._unfit(), "could not start on this server: ")
+        self._show(found := await self._unfit(), "could not start on this node: ")
         return found.text if found else ""
 
     async def _check_as_primary(self, *, validates: bool) -> None:

@@ -35,7 +35,7 @@ _DROP_S = 10.0
 """Seconds between two attempts to end a mirror."""
 _STOP_S = 60.0
 _UNDECIDED = (
-    ". farmd does not start the application here, because the other server may run it. If you are sure that it does "
+    ". farmd does not start the application here, because the other node may run it. If you are sure that it does "
     "not, run `farmctl mirror stop {}` here"
 )
 

@@ -59,7 +59,7 @@ def refusal_seen(refusal: FarmError, replica: ReplicaSeen, serving_peer: str, mi
 
 def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
     why = f"{peer} serves it, but the two replicas have no connection, so this one falls behind"
-    step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the servers, and see `farmctl status` on {peer}"
+    step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the nodes, and see `farmctl status` on {peer}"
     return WaitReason(why, step)
 
 
@@ -70,11 +70,11 @@ def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
         return ReplicaSeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
     wait_reason = None
     if role is ReplicaRole.IDLE and status["generation"] == BLANK:
-        command = f"{promote_command(status['name'], 'first')} on the server that has the right files"
-        wait_reason = WaitReason("it does not start until you say which server has the right files", f"Run {command}")
+        command = f"{promote_command(status['name'], 'first')} on the node that has the right files"
+        wait_reason = WaitReason("it does not start until you say which node has the right files", f"Run {command}")
         if status["peer"].get("generation") != BLANK:
             first = (
-                "See `farmctl status` on the other server; if it is off, start it. Only if its replica is lost or new,"
+                "See `farmctl status` on the other node; if it is off, start it. Only if its replica is lost or new,"
             )
             wait_reason = WaitReason(
                 "this replica is new or was given up, so its files do not count", f"{first} run {command}"
@@ -85,8 +85,8 @@ def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
         wait_reason = WaitReason(why)
     elif role is ReplicaRole.IDLE and status.get("newer") == "peer" and not status["peer"]["primary"]:
         # The register would refuse, unless most voters have lost their records and the last one was away, too.
-        step = "See `farmctl status` on the other server. If neither takes over, run `farmctl recover`"
-        wait_reason = WaitReason("this replica is stale, and the other server has the newer one", step)
+        step = "See `farmctl status` on the other node. If neither takes over, run `farmctl recover`"
+        wait_reason = WaitReason("this replica is stale, and the other node has the newer one", step)
     peer, history = status["peer"], status["history"]
     return ReplicaSeen(
         role,
@@ -109,12 +109,12 @@ def _remedy(status: AgentStatus) -> str:
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
     if status.get("barred"):
-        return "Fix that on this server. Then the other one brings this replica up to date"
+        return "Fix that on this node. Then the other one brings this replica up to date"
     if not status["half_synced"] or (status["peer"]["connected"] and status["peer"]["primary"]):
         return ""
     mixture = ", though the files here are a mixture of old and new"
     accept, loss = ("stale", "") if status.get("has_snapshot") else ("inconsistent", mixture)
     last = f"run {promote_command(status['name'], accept)}{loss}"
     if status["peer"]["connected"]:
-        return f"See on the other server why it does not serve. Only if you give up its replica, {last}"
-    return f"Start the other server: this replica waits for it. Only if that server is lost for good, {last}"
+        return f"See on the other node why it does not serve. Only if you give up its replica, {last}"
+    return f"Start the other node: this replica waits for it. Only if that node is lost for good, {last}"

@@ -8,6 +8,7 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
+from farmd.base.phrases import state_word
 from farmd.config.module.values import ModuleMode
 from farmd.daemon.runtime.events import KEEP, EventLog
 from farmd.findings.catalogue.modules import (
@@ -135,7 +136,7 @@ def _of_trial(module: str, trial: TrialData) -> Finding | None:
 def _not_serving(module: ModuleData) -> Finding:
     name, state, readiness = module["name"], module["state"], module["readiness"]
     checks = [check for check in module["checks"] if not check.get("untried")]
-    cause = next((check["text"] for check in checks if check["state"] != "up"), f"{state} ({readiness})")
+    cause = next((check["text"] for check in checks if check["state"] != "up"), f"{state_word(state)} ({readiness})")
     if (state, readiness) == (ModuleState.WAIT, Readiness.TRANSIENT) and module["services"]:
         return MODULE_STARTING(module=name, cause=cause, unit=module["services"][0])
     is_started = readiness == Readiness.READY or any(check["state"] == "init" for check in checks)

@@ -248,7 +248,7 @@ class HostController(Controller):
         for who in {str(sender) for capture in self._capture_sockets for sender in impostor.senders(capture)}:
             self._impostors.see(who)
             if self._logged_impostors.see(who):
-                self._emit("virtual-mac.abused", f"{who} sends from the farm's virtual MAC")
+                self._emit("virtual-mac.abused", f"{who} sends from the cluster's virtual MAC")
         is_stirred = self._changes.may_have_happened(monotonic())
         for _ in range(_TRIES):
             known, self._seen = None if is_stirred else self._seen, None

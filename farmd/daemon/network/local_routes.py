@@ -104,7 +104,7 @@ class LocalRoutes(Controller):
         try:
             await asyncio.to_thread(local_routes.follow, elsewhere, way, unsure)
         except KernelError as error:
-            failure = f"programs on this server do not reach modules on other servers: {error}"
+            failure = f"programs on this node do not reach modules on other nodes: {error}"
         if failure and failure != self._error:
             self._emit(EventType.HOST_TROUBLE, failure)
         self._error = failure

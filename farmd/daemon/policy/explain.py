@@ -211,7 +211,7 @@ def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId 
     )
     state = "started" if report.started else "not started yet"
     if owner is None:
-        return f"view {view.epoch} ({state}) gives it to nobody: no member has a weight above 0 ({weights})"
+        return f"view {view.epoch} ({state}) gives it to nobody: no node has a weight above 0 ({weights})"
     return f"view {view.epoch} ({state}), weights: {weights}"
 
 

@@ -172,9 +172,9 @@ def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> 
     if mine is MemberState.UNFIT:
         return f"clients cannot reach {name}"
     if report.phase in ("leaving", "closed"):
-        return f"{name} is leaving the farm"
+        return f"{name} is leaving the cluster"
     if view is None or config.me.id not in view.members:
-        return f"{name} is not in the farm's view"
+        return f"{name} is not in the cluster's view"
     return f"{name} has no lease: it hears no majority of the voters" if report.deadline_ns <= now_ns else ""
 
 

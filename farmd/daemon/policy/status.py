@@ -273,7 +273,7 @@ def _awaits_port(config: FarmConfig, report: EngineReport, local: LocalFacts) ->
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> Finding:
     """The problem that the nodes `late` have not taken an undo, and have not stepped aside (`late_undo`)."""
     stopped = _without_farmd(config, report, late)
-    return (UNDO_STUCK_NO_FARMD if stopped else UNDO_STUCK)(late=late or ["another server"], stopped=stopped)
+    return (UNDO_STUCK_NO_FARMD if stopped else UNDO_STUCK)(late=late or ["another node"], stopped=stopped)
 
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:

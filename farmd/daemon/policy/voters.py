@@ -67,7 +67,7 @@ def is_overdue(report: EngineReport, now_ns: int) -> bool:
 
 def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> list[str]:
     names = {member.id: member.name for member in config.members}
-    return [names.get(node, f"the former member number {node}") for node in sorted(nodes)]
+    return [names.get(node, f"the former node number {node}") for node in sorted(nodes)]
 
 
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:

@@ -266,7 +266,7 @@ class EngineSupervisor(EngineClient):
             report = answer.report
             reason = "the engine runs with another configuration"
             if self._is_first_engine and waits_in_vain(report, self._configs.newest.config):
-                reason = "the new farm waits for a server that farm.toml no longer names"
+                reason = "the new cluster waits for a node that farm.toml no longer names"
             elif report.fingerprint == fingerprint(self._configs.newest.config):
                 if not self._maps_are_new:
                     if await self._renew(link, answer.version):
@@ -286,7 +286,7 @@ class EngineSupervisor(EngineClient):
             reason = f"farmd cannot talk to this version of the engine ({error})"
         self._maps_are_new = False  # The next engine opens the present maps.
         self._is_first_engine = False
-        self._emit("engine.replaced", f"{reason}: this engine leaves the farm, and a new engine joins")
+        self._emit("engine.replaced", f"{reason}: this engine leaves the cluster, and a new engine joins")
         with suppress(FarmError):
             await calls.RequestView(Leave()).send(link.ask)
         if not await is_set_within(link.lost, _REPLACE_TIMEOUT_S * self._config.timing.slack):

@@ -49,7 +49,7 @@ async def try_arbiter(mirror: MirrorConfig) -> None:
     """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
     if mirror.arbiter.startswith(("http", "etcd")):
         credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
-        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this server")
+        await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this node")
 
 
 async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:

@@ -60,7 +60,7 @@ PASS_OF_OTHER_KEY = refusal(
     raises=NotPermitted,
 )
 PASS_UNCHECKABLE = PASS_OF_OTHER_KEY.variant(
-    text="this server cannot check it", remedy="Send `Authorization: Bearer PASS`"
+    text="this node cannot check it", remedy="Send `Authorization: Bearer PASS`"
 )
 PASS_EXPIRED = refusal(
     "pass-expired",
@@ -79,8 +79,8 @@ API_TOKEN_INVALID = refusal(
 SESSION_INVALID = refusal(
     "session-invalid", "your session", "it is not valid any more", "Log in again", raises=NotPermitted
 )
-SESSION_WITHOUT_CLUSTER = SESSION_INVALID.variant(text="this server is not in a cluster", remedy="Ask another server")
-TICKET_UNCHECKABLE = SESSION_INVALID.variant(about="your ticket", text="this server cannot check it")
+SESSION_WITHOUT_CLUSTER = SESSION_INVALID.variant(text="this server is not in a cluster", remedy="Ask another node")
+TICKET_UNCHECKABLE = SESSION_INVALID.variant(about="your ticket", text="this node cannot check it")
 SESSION_EXPIRED = refusal("session-expired", "your session", "it has expired", "Log in again", raises=NotPermitted)
 SESSION_IDLE = SESSION_EXPIRED.variant(text="nobody has used it for {idle_min} minutes")
 TICKET_EXPIRED = SESSION_EXPIRED.variant(about="your ticket", text="it is too old")

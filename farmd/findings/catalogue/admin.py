@@ -93,7 +93,7 @@ NO_SESSION = refusal("no-session", "a ticket", "you have no session", "Log in", 
 NO_OPENID_PROVIDER = refusal(
     "no-openid-provider",
     "{file}",
-    "this server has none",
+    "this node has none",
     "Sign in with a password",
     runbook="console",
     raises=NotFound,
@@ -108,8 +108,8 @@ NO_SUCH_OPERATION = refusal(
 CANNOT_REMOVE_ITSELF = refusal(
     "cannot-remove-itself",
     "node {node}",
-    "a server cannot remove itself",
-    "Open the console of another server",
+    "a node cannot remove itself",
+    "Open the console of another node",
     runbook="add-remove-node",
 )
 TOO_MANY_PLANNED = refusal(
@@ -149,7 +149,7 @@ PACKAGE_DAMAGED = refusal(
 )
 NOT_INSTALLED_FROM_PACKAGE = refusal(
     "not-installed-from-package",
-    "this server",
+    "this node",
     "farmd was not installed from its package here",
     "{remedy}",
     runbook="upgrade",

@@ -39,7 +39,7 @@ ARBITER_UNREACHABLE = refusal(
     "arbiter-unreachable",
     "the arbiter",
     "{cause}",
-    "Make sure that this server reaches it",
+    "Make sure that this node reaches it",
     runbook="tiebreaker-down",
     raises=FarmError,
 )
@@ -282,7 +282,7 @@ DISK_HANGS = error(
     events=("mirror.disk-hangs",),
 )
 DISK_HANGS_NOT_PRIMARY = DISK_HANGS.variant(
-    remedy="See `dmesg`. This node no longer serves. When that disk answers, this node can become secondary, or be "
+    remedy="See `dmesg`. This node no longer serves. When that disk answers, this node can become standby, or be "
     "promoted"
 )
 DISK_HANGS_PEER_UNWRITABLE = DISK_HANGS.variant(remedy="See `dmesg`. Repair this disk, or that of node {other}")

@@ -87,10 +87,10 @@ SEVERAL_CHANGES = WRONG_TYPE.variant(
     about="{changes}", text="these are several changes", remedy="Send one change at a time"
 )
 REVISION_UNREADABLE = WRONG_TYPE.variant(
-    about="revision", text="it cannot be read: {cause}", remedy="Install the same farmd on all servers"
+    about="revision", text="it cannot be read: {cause}", remedy="Install the same farmd on all nodes"
 )
 NOT_A_REVISION = WRONG_TYPE.variant(
-    about="place", text="its value does not identify a revision", remedy="Install the same farmd on all servers"
+    about="place", text="its value does not identify a revision", remedy="Install the same farmd on all nodes"
 )
 NOT_A_STATE = WRONG_TYPE.variant(about="state", text="there is no state {state}", remedy="Give one of {known:,}")
 NOT_A_RESOURCE = WRONG_TYPE.variant(
@@ -150,12 +150,12 @@ NO_AUTHORITY_KEY = NO_AUTHORITY.variant(
     remedy="Copy farm.toml and farm.key to the new server instead",
 )
 NO_SUCH_NODE = refusal("no-such-node", "node {name}", "the cluster has no such node", "It has {names}", raises=NotFound)
-NO_SUCH_FARM_MEMBER = NO_SUCH_NODE.variant(text="the farm has no such member")
-NO_SUCH_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such member", remedy="See `farmctl status`")
+NO_SUCH_FARM_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such node")
+NO_SUCH_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such node", remedy="See `farmctl status`")
 NO_SUCH_GROUP = refusal(
-    "no-such-group", "group {name}", "the farm has no such group", "It has {names}", raises=NotFound
+    "no-such-group", "group {name}", "the cluster has no such group", "It has {names}", raises=NotFound
 )
-NO_SUCH_VIP = refusal("no-such-vip", "VIP {vip}", "the farm has no such VIP", "It has {known}", raises=NotFound)
+NO_SUCH_VIP = refusal("no-such-vip", "VIP {vip}", "the cluster has no such VIP", "It has {known}", raises=NotFound)
 NO_VIP_OF_VERSION = NO_SUCH_VIP.variant(
     about="client {client}", text="there is no IPv{version} VIP", remedy="See `farmctl status` for the VIPs"
 )
@@ -163,7 +163,7 @@ NO_SUCH_RULE = refusal(
     "no-such-rule",
     "{vip}:{vport}/{protocol}",
     "no rule serves it, so the filter drops its packets",
-    "The farm serves {served}",
+    "The cluster serves {served}",
     raises=NotFound,
 )
 NO_RULE_OF_VERSION = NO_SUCH_RULE.variant(

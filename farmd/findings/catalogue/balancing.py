@@ -13,7 +13,7 @@ NODE_SLOW = warning(
     "node-slow",
     "{server} is slower than the other nodes of {group}: {cause}" + _OUTCOME,
     "Look at its load, and at its application's log. It gets its share back by itself. "
-    "If it is a smaller server, give it a lower weight",
+    "If it is a smaller node, give it a lower weight",
     runbook="some-clients-fail",
     varying=_VARYING,
 )

@@ -16,47 +16,47 @@ TOO_FEW_VOTERS_LEFT = refusal(
     "change-loses-quorum",
     "this change",
     "without {gone} too few voters are left: a majority of them must agree to the change",
-    "Remove running servers one at a time, with `farmctl node remove`. For servers that are gone for good or never "
+    "Remove running nodes one at a time, with `farmctl node remove`. For nodes that are gone for good or never "
     "existed, add --alone to `farmctl apply` or `remove`",
     runbook="add-remove-node",
 )
 TOO_MANY_NEW_VOTERS = TOO_FEW_VOTERS_LEFT.variant(
-    text="with {new}, the servers that answer now are not a majority of the {voters} voters",
+    text="with {new}, the nodes that answer now are not a majority of the {voters} voters",
     remedy="Take the new [[member]] tables out of farm.toml, and add each server with `farmctl invite`. If you set "
     "the new servers up by hand, add --alone",
 )
 NEW_VOTERS_AWAY = TOO_FEW_VOTERS_LEFT.variant(
-    text="without {away}, the servers that answer now are not a majority of the new voters",
+    text="without {away}, the nodes that answer now are not a majority of the new voters",
     remedy="Bring {away} back first, or name other `voters` in farm.toml",
 )
 AGREEING_VOTERS_AWAY = TOO_FEW_VOTERS_LEFT.variant(
-    text="without {away}, no majority of the voters can agree: a server that is removed or gets another number "
+    text="without {away}, no majority of the voters can agree: a node that is removed or gets another number "
     "({unasked}) has no vote in that",
-    remedy="Bring {away} back first. `farmctl node replace NODE` replaces a lost server",
+    remedy="Bring {away} back first. `farmctl node replace NODE` replaces a lost node",
 )
 RESTART_LOSES_QUORUM = TOO_FEW_VOTERS_LEFT.variant(
-    text="{names} would leave the farm and join again, and without {away} nobody would serve meanwhile",
+    text="{names} would leave the cluster and join again, and without {away} nobody would serve meanwhile",
     remedy="Bring {away} back first. To accept that pause, use `farmctl apply` or `rollback` with --alone",
 )
 SEVERAL_ROLE_CHANGES = refusal(
     "several-role-changes",
     "this change",
-    "{changed} would leave the farm at the same moment, to come back in another role",
+    "{changed} would leave the cluster at the same moment, to come back in another role",
     "Change one role at a time, each with its own `farmctl apply`. Begin with a witness that becomes a node",
     runbook="change-config",
 )
 VOTER_CHANGE_UNFINISHED = refusal(
     "voter-change-unfinished",
     "this change",
-    "an earlier change of the voters has not ended, so the farm still needs {gone}",
+    "an earlier change of the voters has not ended, so the cluster still needs {gone}",
     "Try again when `farmctl status` shows the voters of farm.toml",
     runbook="config-stuck",
 )
 EDIT_DROPS_MEMBER = refusal(
     "unapplied-edit",
     "{path}",
-    "it has an edit that nobody has applied. That edit would put {gone} out of the farm",
-    "`farmctl node remove NODE` takes a member out",
+    "it has an edit that nobody has applied. That edit would put {gone} out of the cluster",
+    "`farmctl node remove NODE` takes a node out",
     runbook="change-config",
 )
 EDIT_MAKES_WITNESS = EDIT_DROPS_MEMBER.variant(
@@ -65,15 +65,15 @@ EDIT_MAKES_WITNESS = EDIT_DROPS_MEMBER.variant(
 )
 EDIT_ENDS_MIRROR = EDIT_DROPS_MEMBER.variant(
     text="it has an edit that nobody has applied. That edit would end the mirror of module {module}",
-    remedy="If you mean that, run `farmctl module remove {module}`: it says which server has all data",
+    remedy="If you mean that, run `farmctl module remove {module}`: it says which node has all data",
 )
 EDIT_LEAVES_FARM = EDIT_DROPS_MEMBER.variant(
-    text="it has an edit that nobody has applied. That edit would take this server out of its farm",
+    text="it has an edit that nobody has applied. That edit would take this node out of its cluster",
     remedy="If you mean it, make the edit again, and see `farmctl apply --dry-run`",
 )
 EDIT_HAS_OTHER_KEY = EDIT_DROPS_MEMBER.variant(
     about="{key_file}",
-    text="it has a key that nobody has applied. With that key this server could not talk to the others",
+    text="it has a key that nobody has applied. With that key this node could not talk to the others",
     remedy="If the others have that key, put it back and run `farmctl node reload`; otherwise run "
     "`farmctl cluster rekey`",
 )
@@ -93,21 +93,21 @@ NUMBER_TAKEN = refusal(
 MEMBER_RENUMBERED = refusal(
     "member-renumbered",
     "this change",
-    "{node} would leave the farm to get the number {number}, and {harm}",
+    "{node} would leave the cluster to get the number {number}, and {harm}",
     "Write the old number again, or {other_way}",
 )
 MEMBER_DROPPED = refusal(
     "member-dropped",
     "{path}",
-    "it does not name {gone}, which would be out of the farm at once",
-    "Name all members; `farmctl node remove NODE` takes one out",
+    "it does not name {gone}, which would be out of the cluster at once",
+    "Name all nodes; `farmctl node remove NODE` takes one out",
     runbook="add-remove-node",
 )
 MEMBER_WAS_REMOVED = refusal(
     "member-was-removed",
     "farm.toml",
     "it names {names}, which an earlier change has taken out of the cluster",
-    "Take that [[member]] out, and run `farmctl cluster rekey`. To have the server back instead, add --alone",
+    "Take that [[member]] out, and run `farmctl cluster rekey`. To have the node back instead, add --alone",
     runbook="add-remove-node",
 )
 NODE_HAS_REPLICA = refusal(
@@ -120,8 +120,8 @@ NODE_HAS_REPLICA = refusal(
 KEY_NOT_IN_USE = refusal(
     "key-not-in-use",
     "{key_file}",
-    "the servers use another key now. They would lose contact during the change, and reset connections",
-    "Copy the farm.key that is in use from another server to this one. For new keys, run `farmctl cluster rekey`",
+    "the nodes use another key now. They would lose contact during the change, and reset connections",
+    "Copy the farm.key that is in use from another node to this one. For new keys, run `farmctl cluster rekey`",
     runbook="keys-exposed",
 )
 KEY_NOT_SHARED = KEY_NOT_IN_USE.variant(
@@ -130,8 +130,8 @@ KEY_NOT_SHARED = KEY_NOT_IN_USE.variant(
 CHANGE_RESETS_CONNECTIONS = refusal(
     "change-resets-connections",
     "{path}",
-    "this node would leave the farm and join again, which resets its connections",
-    "Run `farmctl drain NODE` first. To change all servers at once, see `farmctl apply --dry-run` and `farmctl apply`",
+    "this node would leave the cluster and join again, which resets its connections",
+    "Run `farmctl drain NODE` first. To change all nodes at once, see `farmctl apply --dry-run` and `farmctl apply`",
     runbook="change-config",
 )
 WITNESS_HAS_CLIENTS = CHANGE_RESETS_CONNECTIONS.variant(
@@ -141,14 +141,14 @@ ENGINE_WITHOUT_FARMD = refusal(
     "engine-without-farmd",
     "this change",
     "it needs new engines, but on {names} the engine runs and farmd does not answer",
-    "Start farmd there, or switch that server off. Then apply the change again",
+    "Start farmd there, or switch that node off. Then apply the change again",
     runbook="config-stuck",
 )
 FARM_REMOVED_FROM_FILE = refusal(
     "farm-removed-from-file",
     "{path}",
-    "it names no farm any more, and this server is in one",
-    "To take this server out of the farm, run `farmctl node leave`, then move the file away",
+    "it names no cluster any more, and this node is in one",
+    "To take this node out of the cluster, run `farmctl node leave`, then move the file away",
 )
 RUN_DIRECTORY_READ_ONLY = refusal(
     "run-directory-read-only",
@@ -168,10 +168,10 @@ CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(text="{cause}, so farmd has undone it
 ONLY_MEMBERS_DIFFER = refusal(
     "nothing-to-roll-back",
     "revision {number}",
-    "it differs only in servers, their names or their addresses, and a rollback leaves those as they are",
+    "it differs only in nodes, their names or their addresses, and a rollback leaves those as they are",
     "If the change waits for `farmctl cluster confirm`, run that first. Correct a name or an address in "
     "farm.toml, and run "
-    "`farmctl apply`. `farmctl node remove NODE` takes a server out",
+    "`farmctl apply`. `farmctl node remove NODE` takes a node out",
 )
 ONLY_KEYS_DIFFER = ONLY_MEMBERS_DIFFER.variant(
     text="it differs only in its keys, and a rollback leaves those as they are",
@@ -181,7 +181,7 @@ UNDO_OF_NAMES = refusal(
     "cannot-be-undone",
     "this change",
     "to undo it, farmd would have to know whether {new} is a new name of {old}",
-    "Apply the change of members without --confirm",
+    "Apply the change of nodes without --confirm",
 )
 UNDO_INVALID = UNDO_OF_NAMES.variant(
     text="its undo keeps the new addresses and names, and would not be valid: {cause}",
@@ -195,24 +195,24 @@ CHANGE_ENDS_MIRROR = refusal(
     "change-ends-mirror",
     "this change",
     "it would end the mirror of module {module}, and leave two replicas that know nothing of each other",
-    "If modules/{module} is missing or edited here, copy it from another server. To end the mirror, then run `farmctl "
-    "module remove {module}`: it says which server has all data",
+    "If modules/{module} is missing or edited here, copy it from another node. To end the mirror, then run `farmctl "
+    "module remove {module}`: it says which node has all data",
 )
 ROLLBACK_ENDS_MIRROR = CHANGE_ENDS_MIRROR.variant(
     about="rollback",
     text="it would take module {module} away, and leave two replicas of its data that know nothing of each other",
-    remedy="If you mean that, run `farmctl module remove {module}`: it says which server has all data",
+    remedy="If you mean that, run `farmctl module remove {module}`: it says which node has all data",
 )
 ROLLBACK_REVIVES_MIRROR = refusal(
     "rollback-revives-mirror",
     "rollback",
-    "it would bring module {module} back, and farmd no longer knows which server has the right data",
-    "Run `farmctl module add` on the server with the data",
+    "it would bring module {module} back, and farmd no longer knows which node has the right data",
+    "Run `farmctl module add` on the node with the data",
 )
 PORT_UNTESTED = refusal(
     "port-untested",
     "{subject}",
-    "if a firewall blocks UDP port {port} between the servers, nobody would serve any more",
+    "if a firewall blocks UDP port {port} between the nodes, nobody would serve any more",
     "{remedy}",
 )
 PORT_CHANGE_WAITS = refusal(
@@ -231,7 +231,7 @@ PORT_TAKEN = refusal(
 GATEWAY_DOES_NOT_ANSWER = refusal(
     "gateway-does-not-answer",
     "gateway {gateway}",
-    "it does not answer on {interface}, so {me} would not serve without the other server",
+    "it does not answer on {interface}, so {me} would not serve without the other node",
     "Check `gateway` in farm.toml against `ip route`",
     runbook="tiebreaker",
 )
@@ -257,7 +257,7 @@ ADDRESS_MISSING = refusal(
     "address-missing",
     "address {address}",
     "{me} does not have it, so no node could reach it there",
-    "Correct its [[member]] in farm.toml, or first add the address to the server, beside the old one",
+    "Correct its [[member]] in farm.toml, or first add the address to the node, beside the old one",
     raises=KernelError,
 )
 VIRTUAL_MAC_IN_USE = refusal(
@@ -287,7 +287,7 @@ ALREADY_MIRRORED = refusal(
     "already-mirrored",
     "{path}",
     "{cause}",
-    "Stop the application. Run `farmctl mirror stop {mirror}` and `farmctl mirror remove {mirror}` on both servers: "
+    "Stop the application. Run `farmctl mirror stop {mirror}` and `farmctl mirror remove {mirror}` on both nodes: "
     "the files stay. Then start the application where the mirror was primary, and add the module there",
     runbook="standalone-mirror",
 )
@@ -302,7 +302,7 @@ NOT_A_REPLICA_NODE = refusal(
     "not-a-replica-node",
     "first",
     "module {module} keeps no data on {node}",
-    "Name one of its two servers",
+    "Name one of its two nodes",
     raises=BadRequest,
 )
 DATA_NODE_AWAY = refusal(
@@ -312,31 +312,31 @@ DATA_NODE_AWAY = refusal(
     "Try again when it does",
 )
 REPLICA_NODE_AWAY = DATA_NODE_AWAY.variant(
-    text="a new mirror needs both of its servers, and {node} does not answer",
+    text="a new mirror needs both of its nodes, and {node} does not answer",
     remedy="Bring {node} back, then try again; nothing was changed",
 )
 
 # ---- what a change does beyond its text ----
 
 NEW_PORT_MAY_WAIT = warning(
-    "change-needs-port", "If a firewall blocks UDP port {port} between the servers, this change waits", ""
+    "change-needs-port", "If a firewall blocks UDP port {port} between the nodes, this change waits", ""
 )
 NEW_PORT_MAY_STOP_FARM = NEW_PORT_MAY_WAIT.variant(
-    text="If a firewall blocks UDP port {port} between the servers, the farm may stop serving"
+    text="If a firewall blocks UDP port {port} between the nodes, the cluster may stop serving"
 )
 OLD_STORE_NEEDED = warning(
     "change-needs-old-store",
-    "Keep the old store running until this change is in force. That needs both servers in the farm",
+    "Keep the old store running until this change is in force. That needs both nodes in the cluster",
     "",
 )
 NODES_REJOIN = warning(
     "change-restarts-engines",
-    "These nodes leave the farm and join again, so their connections are reset: {nodes:,}",
+    "These nodes leave the cluster and join again, so their connections are reset: {nodes:,}",
     "",
 )
 NODES_LEAVE = warning(
     "change-removes-nodes",
-    "These nodes leave the farm at once, so their connections are reset: {nodes:,}",
+    "These nodes leave the cluster at once, so their connections are reset: {nodes:,}",
     "`farmctl node remove NODE` lets the connections end first",
 )
 DRAIN_DEADLINE_SHORTER = warning(
@@ -346,7 +346,7 @@ DRAIN_DEADLINE_SHORTER = warning(
     "`farmctl status` shows how many connections of moved clients each node still serves",
 )
 NEW_VIP_NEEDS_ROUTER = warning(
-    "change-needs-router", "This server is in no network with {vips:,}: clients need a router to reach it", ""
+    "change-needs-router", "This node is in no network with {vips:,}: clients need a router to reach it", ""
 )
 SERVING_ENDS = warning("change-ends-serving", "Nobody will serve this any more, and its connections end: {ended:,}", "")
 WEIGHTS_REPLACED = warning(
@@ -357,13 +357,13 @@ WEIGHTS_REPLACED = warning(
 NODE_TABLE_NOT_IN_FORCE = warning(
     "node-table-edited",
     "[node] has changed on {me}: {keys:,}. That is not in force",
-    "`farmctl node reload` on that server is the command for a change of [node]",
+    "`farmctl node reload` on that node is the command for a change of [node]",
 )
 NODE_TABLE_APPLIED = NODE_TABLE_NOT_IN_FORCE.variant(
     text="[node] has changed on {me}: {keys:,}. That comes into force with this change, and no undo takes it back"
 )
 UNDO_KEEPS_MEMBERS = warning(
-    "undo-keeps-members", "The servers keep their new addresses and names, even if nobody confirms this change", ""
+    "undo-keeps-members", "The nodes keep their new addresses and names, even if nobody confirms this change", ""
 )
 """Release 80bd2e1d's farmctl looks for this text."""
 UNDO_DROPS_RELOADS = warning(

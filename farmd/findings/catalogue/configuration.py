@@ -14,8 +14,8 @@ _PORT_FIRST = "First finish the change of `port`, or give it up: see the warning
 CONFIG_DIFFERS = error(
     "config-differs",
     "{me} has a different configuration than the one in force: it takes no new clients",
-    "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. Unless this server "
-    "was removed, copy farm.toml and the key from {sources:,}, but keep this server's own [node] table. "
+    "After `farmctl apply` the nodes exchange the files by themselves, so first wait a minute. Unless this node "
+    "was removed, copy farm.toml and the key from {sources:,}, but keep this node's own [node] table. "
     "Then run `farmctl node reload`",
     runbook="config-stuck",
 )
@@ -32,7 +32,7 @@ CONFIG_PENDING = warning(
     _PENDING + "other nodes have a different one",
     "Run `farmctl apply` on {first}; it copies farm.toml and the key to {older:,}. If you have done that, see "
     "`farmctl status` on those. To take the edit back instead, correct the file and run `farmctl node reload` on each "
-    "server that has read it",
+    "node that has read it",
     runbook="config-stuck",
 )
 CONFIG_PENDING_APPLIED = CONFIG_PENDING.variant(
@@ -42,17 +42,17 @@ CONFIG_PENDING_NO_FARMD = CONFIG_PENDING.variant(
     remedy="Run `systemctl start farmd` on {stopped}: it fetches what `farmctl apply` has changed"
 )
 CONFIG_PENDING_PORT = CONFIG_PENDING.variant(
-    text=_PENDING + "not all servers answer each other on UDP port {port}", remedy=_PORT_FIRST
+    text=_PENDING + "not all nodes answer each other on UDP port {port}", remedy=_PORT_FIRST
 )
 CONFIG_PENDING_PORT_ELSEWHERE = CONFIG_PENDING_PORT.variant(
-    remedy="All servers have answered {me} on that port. See `farmctl status` on {older}: it says what is missing"
+    remedy="All nodes have answered {me} on that port. See `farmctl status` on {older}: it says what is missing"
 )
 
 REVISION_NOT_TAKEN = warning(
     "revision-not-taken",
     "{peer} cannot take the newest revision of the configuration: {cause}",
     "Fix that on {peer}: it then takes the revision by itself. If the error is in the revision, correct it on "
-    "another server and run `farmctl apply`",
+    "another node and run `farmctl apply`",
     runbook="config-stuck",
 )
 EDIT_PUT_ASIDE = warning(
@@ -86,7 +86,7 @@ UNDO_STUCK_NO_FARMD = UNDO_STUCK.variant(
     remedy="Run `systemctl start farmd` on {stopped}. The undo then goes on by itself"
 )
 UNDO_STUCK_HERE = UNDO_STUCK.variant(
-    text="this server should have undone the unconfirmed change {late_s} s ago, and has not",
+    text="this node should have undone the unconfirmed change {late_s} s ago, and has not",
     remedy="See `farmctl events` for the cause, such as a full disk. Fix that: the undo then goes on by itself",
 )
 
@@ -94,16 +94,16 @@ UNDO_STUCK_HERE = UNDO_STUCK.variant(
 
 KEYS_DIFFER = error(
     "keys-differ",
-    "this server or another one is out of the cluster: {cause}",
-    "If the others work together without this server, run `farmctl node leave` here and move farm.toml away. "
-    "Then run here the line that `farmctl invite` prints on a member. "
-    "If only the other server was away while the keys changed, run `farmctl node replace` with its name",
+    "this node or another one is out of the cluster: {cause}",
+    "If the others work together without this node, run `farmctl node leave` here and move farm.toml away. "
+    "Then run here the line that `farmctl invite` prints on a node of the cluster. "
+    "If only the other node was away while the keys changed, run `farmctl node replace` with its name",
     runbook="old-node-returns",
 )
 CERTIFICATE_MISMATCH = error(
     "certificate-mismatch",
-    "the server at {peer}'s address has a certificate for another address",
-    "If {peer}'s address has changed, compare `farmctl history` here and there: one server lacks that change. "
+    "the node at {peer}'s address has a certificate for another address",
+    "If {peer}'s address has changed, compare `farmctl history` here and there: one node lacks that change. "
     'Otherwise write name = "{peer}" below [node] in its farm.toml, and restart farmd there',
     runbook="config-stuck",
 )
@@ -122,19 +122,19 @@ KEYS_EXPOSED = warning(
 KEY_FILE_MISSING = warning(
     "key-file-missing",
     "{file} is missing: `farmctl apply` and `reload` fail on {me}",
-    "Copy it from another server. Or run `systemctl restart farmd`: farmd restores the files that it had",
+    "Copy it from another node. Or run `systemctl restart farmd`: farmd restores the files that it had",
     runbook="config-stuck",
 )
 _ENDS = "ends {days:?in {days} days}{has_ended:?now, or has ended}"
 AUTHORITY_EXPIRES = warning(
     "authority-expires",
-    f"the certificate of the cluster's authority {_ENDS}; then servers refuse each other's commands",
+    f"the certificate of the cluster's authority {_ENDS}; then nodes refuse each other's commands",
     "Run `farmctl cluster rekey`",
     runbook="console",
 )
 CONSOLE_CERTIFICATE_EXPIRES = warning(
     "console-certificate-expires",
-    f"the certificate that this server's console shows to browsers that use a host name {_ENDS}",
+    f"the certificate that this node's console shows to browsers that use a host name {_ENDS}",
     "Give it another one with `farmctl cluster certificate`",
     runbook="console",
 )

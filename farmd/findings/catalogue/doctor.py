@@ -78,7 +78,7 @@ NATIVE_XDP_REFUSED = warning(
 NATIVE_XDP_UNLIKELY = warning(
     "native-xdp-unlikely",
     "{interface}: {driver} probably has no native XDP, so each packet will cost more",
-    "The farm works all the same. For more packets a second use a NIC whose driver has XDP",
+    "The cluster works all the same. For more packets a second use a NIC whose driver has XDP",
 )
 MTU_TOO_LARGE = warning(
     "mtu-too-large",
@@ -114,7 +114,7 @@ ONE_RECEIVE_QUEUE = warning(
 )
 VIRTUAL_MAC_IS_OWN = error(
     "virtual-mac-is-own",
-    "{interface} has the farm's virtual MAC {mac} as its own, so switches bring clients only to this node",
+    "{interface} has the cluster's virtual MAC {mac} as its own, so switches bring clients only to this node",
     "Change `virtual_mac` in farm.toml, or the interface's own MAC",
 )
 VIRTUAL_MAC_DROPPED = error(
@@ -152,7 +152,7 @@ VIP_ON_INTERFACE = error(
 VIP_WITHOUT_FILTER = error(
     "vip-without-filter",
     "{address} is on lo, but no filter is attached, so this node answers every client",
-    "Start farmd, or remove all VIPs from this server: farmd --purge",
+    "Start farmd, or remove all VIPs from this node: farmd --purge",
 )
 VIP_NOT_ON_LO = error(
     "vip-not-on-lo",
@@ -174,12 +174,12 @@ VIP_ON_OTHER_HOST = error(
 )
 GATEWAY_UNANSWERED = warning(
     "gateway-unanswered",
-    "{address} does not answer on {interface}: if the other server fails, this one stops serving, too",
+    "{address} does not answer on {interface}: if the other node fails, this one stops serving, too",
     "Check `gateway` in farm.toml against `ip route`, then the router and the cable",
 )
 MEMBER_ADDRESS_MISSING = error(
     "member-address-missing",
-    "farm.toml gives this server the address {address}, but no interface has it",
+    "farm.toml gives this node the address {address}, but no interface has it",
     "Give an interface this address, or correct farm.toml",
 )
 HEARTBEAT_PORT_IN_USE = error(
@@ -194,12 +194,12 @@ FIREWALL_LACKS_RULES = warning(
 KEY_FILE_MISSING = error(
     "key-file-not-found",
     "{path} does not exist",
-    "Copy it from another member, or for a new farm: farmctl cluster keygen {path}",
+    "Copy it from another node, or for a new cluster: farmctl cluster keygen {path}",
 )
 KEY_FILE_READABLE = error(
     "key-file-readable", "{path} has mode {mode:04o}: others can read it", "chmod 600 {path}", runbook="keys-exposed"
 )
-KEY_FILE_UNUSABLE = error("key-file-unusable", "{path} is unusable: {problem}", "Copy it again from another member")
+KEY_FILE_UNUSABLE = error("key-file-unusable", "{path} is unusable: {problem}", "Copy it again from another node")
 PEER_NOT_SERVING = warning(
     "peer-not-serving", "{peer} is {state}", "If it should serve, run `farmctl status` on {peer}"
 )
@@ -260,12 +260,12 @@ FENCE_UNCHECKED = warning(
 )
 FENCE_REFUSED = warning(
     "fence-refused",
-    "the fence cannot be loaded, so a database might go on answering if this server hangs: {why}",
+    "the fence cannot be loaded, so a database might go on answering if this node hangs: {why}",
     "Run `farmctl doctor` as root. The fence needs Linux 6.1 or newer with BTF. A node without a database needs none",
 )
 FENCE_ABSENT = warning(
     "fence-absent",
-    "the kernel has no fence: if this server hangs, its database may go on answering",
+    "the kernel has no fence: if this node hangs, its database may go on answering",
     "`farmctl status` says why",
 )
 LEFTOVER_FILTER = error(

@@ -8,7 +8,7 @@ from farmd.findings.finding import Severity, refusal, warning
 
 NO_REAL_TIME = REAL_TIME_REFUSED.variant(
     text="real-time scheduling was refused ({cause})",
-    remedy="Grant CAP_SYS_NICE and real-time bandwidth: on a busy server this node could lose its lease",
+    remedy="Grant CAP_SYS_NICE and real-time bandwidth: under load this node could lose its lease",
 )
 NO_PRIORITY = warning(
     "no-priority", "nice -20 was refused as well ({cause})", "Grant CAP_SYS_NICE", runbook="node-unhealthy"
@@ -23,12 +23,12 @@ ENGINE_OVERLOADED = warning(
     "engine-overloaded",
     "the membership engine needs a processor for more than half of the time, so it gives up its real-time priority "
     "again and again, and this node may lose its lease",
-    "Choose a slower `timing` in farm.toml, or give this server more processors",
+    "Choose a slower `timing` in farm.toml, or give this node more processors",
     runbook="node-unhealthy",
 )
 HEARTBEAT_FLOOD = warning(
     "heartbeat-flood",
-    "somebody without the cluster's key floods this server from the address {address}",
+    "somebody without the cluster's key floods this node from the address {address}",
     "Find out which port of the switch it comes from",
 )
 PEER_HAS_OTHER_KEY = warning(
@@ -39,15 +39,15 @@ PEER_HAS_OTHER_KEY = warning(
 )
 PEER_MISNUMBERED = warning(
     "peer-misnumbered",
-    "{peers} ({address}), or somebody with its address, sends as member number {number}, which is {owner} here: it is "
+    "{peers} ({address}), or somebody with its address, sends as node number {number}, which is {owner} here: it is "
     "ignored",
-    "If this persists, compare the numbers of the members in farm.toml on all servers",
+    "If this persists, compare the node numbers in farm.toml on all nodes",
     runbook="node-lost",
 )
 FRAMES_DIVERTED = warning(
     "frames-diverted",
-    "frames for {peer} seem to go to another host, which uses that server's MAC address or IP address",
-    "Find out which port of the switch that host is at. If the cause was only a loose cable or a busy server, this "
+    "frames for {peer} seem to go to another host, which uses that node's MAC address or IP address",
+    "Find out which port of the switch that host is at. If the cause was only a loose cable or a busy node, this "
     "warning ends after about ten seconds",
 )
 HEARTBEAT_PORT_CLOSED = warning(
@@ -61,19 +61,19 @@ HEARTBEAT_PORT_CLOSED = warning(
 
 _WAY_BACK = (
     "To give the change up, write `port = {old_port}` into farm.toml and run `farmctl apply`. "
-    "If you only reloaded the change, write that port and reload on the same servers"
+    "If you only reloaded the change, write that port and reload on the same nodes"
 )
 NEW_PORT_SILENT = warning(
     "new-port-silent",
     "the new farm.toml is not in force: {me} gets no answer from {silent} on UDP port {port}",
-    "Open that port in all firewalls, and check that each server runs and has that farm.toml. The change then goes on "
+    "Open that port in all firewalls, and check that each node runs and has that farm.toml. The change then goes on "
     "by itself. " + _WAY_BACK,
     runbook="config-stuck",
 )
 NEW_PORT_IN_USE = warning(
     "new-port-in-use",
     "the new farm.toml is not in force: {me} cannot open UDP port {port} ({cause})",
-    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl node reload` on that server. " + _WAY_BACK,
+    "Stop the program that `ss -ulnp` shows for that port, then run `farmctl node reload` on that node. " + _WAY_BACK,
     runbook="config-stuck",
 )
 
@@ -91,15 +91,15 @@ ENGINE_KINDS = {
 UNNAMED_MEMBER_SERVES = refusal(
     "unnamed-member-serves",
     "{path}",
-    "it does not name member {number} ({address}), which serves in this farm",
-    "Give this server the farm.toml of the others",
+    "it does not name node {number} ({address}), which serves in this cluster",
+    "Give this node the farm.toml of the others",
 )
 FARM_RENAMED = refusal(
     "farm-renamed",
-    "farm {farm}",
+    "cluster {farm}",
     "it cannot be called {new_name} while it serves",
     'Write `name = "{farm}"` in [farm] again. Or rename it, which interrupts its clients: 1. Run `farmctl node leave '
-    "--force --within 1` on each server that is still in {farm}. 2. Only then write the new name there, and "
+    "--force --within 1` on each node that is still in {farm}. 2. Only then write the new name there, and "
     "restart farmd. 3. Wait until `farmctl status` says healthy. `rollback` cannot go back past a new name: edit "
     "farm.toml and apply it instead",
 )
@@ -111,14 +111,14 @@ HEARTBEAT_SOCKET_FAILED = doctor.HEARTBEAT_PORT_UNUSABLE.variant(
     severity=Severity.REFUSAL,
     about="membership socket {address} port {port}",
     text="{why}",
-    remedy="See who uses the port with `ss -ulnp`. An older engine of this farm ends by itself within 90 s. "
-    "For another program, give the farm another `port` in farm.toml",
+    remedy="See who uses the port with `ss -ulnp`. An older engine of this cluster ends by itself within 90 s. "
+    "For another program, give the cluster another `port` in farm.toml",
     raises=KernelError,
 )
 RESTORED_FROM_SNAPSHOT = refusal(
     "server-restored",
     _ENGINE,
-    "this server was restored from a snapshot, with its memory, so its peers ignore its messages as old",
+    "this node was restored from a snapshot, with its memory, so its peers ignore its messages as old",
     "Nothing to do: another engine starts",
     raises=PeerError,
 )

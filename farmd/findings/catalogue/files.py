@@ -77,7 +77,7 @@ COMMAND_AS_SCRIPT = NO_SCRIPT.variant(
 NO_INTERPRETER = refusal(
     "script-interpreter-missing",
     "{file}",
-    "its first line names the interpreter {interpreter}, which this server does not have",
+    "its first line names the interpreter {interpreter}, which this node does not have",
     "Install it on every node of the module, or correct that line",
 )
 SHELL_ARGUMENT = refusal(
@@ -140,7 +140,7 @@ LEFT_OUT = warning(
     "Name the folder to take all of it",
 )
 BAD_NAME = warning("module-bad-name", "{cause}", "Add it with --name NAME")
-DOES_NOT_FIT = warning("module-does-not-fit", "this server would refuse it: {cause}", "{step}")
+DOES_NOT_FIT = warning("module-does-not-fit", "this node would refuse it: {cause}", "{step}")
 
 # ---- adding a module ----
 
@@ -152,7 +152,7 @@ NAME_MALFORMED = BAD_NAME.variant(
     raises=BadRequest,
 )
 NAME_RESERVED = NAME_MALFORMED.variant(
-    text='a module cannot be named "default", which is a group of every farm', remedy="Take another name."
+    text='a module cannot be named "default", which is a group of every cluster', remedy="Take another name."
 )
 RULE_WITHOUT_CHECK = refusal(
     "no-such-check", "rule {rule}", "module {module} has no check {check}", "{suggestion}", raises=BadRequest
@@ -176,7 +176,7 @@ UNIT_OF_OTHER_MODULE = refusal(
 DATA_DIRECTORY_MISSING = NO_DIRECTORY_TO_MIRROR.variant(
     about="module {module}",
     text="there is no directory {path} on {me}",
-    remedy="Correct it (for a package: --set DIRECTORY=PATH), or add the module on the server that has the data",
+    remedy="Correct it (for a package: --set DIRECTORY=PATH), or add the module on the node that has the data",
     raises=BadRequest,
 )
 NO_MODULE_IN_FOLDER = NO_SUCH_MODULE.variant(
@@ -196,16 +196,16 @@ NO_READY_MODULE = NO_SUCH_MODULE.variant(
     text="there is no such folder, package or ready module", remedy="The ready modules are {known:,}"
 )
 IMAGE_WITHOUT_MIRROR = COMMAND_IS_FOR_ONE_NODE.variant(
-    about="--image", text="{module} copies no data to another server", remedy="Leave --image out"
+    about="--image", text="{module} copies no data to another node", remedy="Leave --image out"
 )
 PEER_WITHOUT_MIRROR = IMAGE_WITHOUT_MIRROR.variant(
     about="--with",
-    remedy="To have its data on two servers, run `farmctl module add mirror --service {unit} --with {other} "
+    remedy="To have its data on two nodes, run `farmctl module add mirror --service {unit} --with {other} "
     "--vip {vip}`; otherwise leave --with out",
 )
 SERVICE_MISSING = VALUE_MISSING.variant(text="{module} needs the name of a systemd unit", remedy="Add --service UNIT")
 PEER_MISSING = VALUE_MISSING.variant(
-    text="{module} is for two servers", remedy="Add --with NODE, the server that has the other replica of {module}"
+    text="{module} is for two nodes", remedy="Add --with NODE, the node that has the other replica of {module}"
 )
 IMAGE_MISSING = VALUE_MISSING.variant(
     text="{module} needs an image: {why}", remedy="Add its size, such as --image 200G"
@@ -213,7 +213,7 @@ IMAGE_MISSING = VALUE_MISSING.variant(
 UNIT_NOT_INSTALLED = refusal(
     "unit-not-installed",
     "unit {unit}",
-    "it is not installed on this server",
+    "it is not installed on this node",
     "Install it, or name another with --service",
     raises=NotFound,
 )
@@ -244,7 +244,7 @@ DATA_NOT_CERTAIN = DATA_NOT_FOUND.variant(
 LISTENS_ON_LOOPBACK = refusal(
     "listens-on-loopback",
     "{unit}",
-    "it answers programs on its own server only, so no client would reach it",
+    "it answers programs on its own node only, so no client would reach it",
     "Set {setting}, restart it, then add it",
     raises=BadRequest,
 )
@@ -259,6 +259,6 @@ WORKS_OUTSIDE_MIRROR = refusal(
     "works-outside-mirror",
     "{unit}",
     "it uses the directory {path} instead of the replicated {replicated}",
-    "Give it the same settings as on the other server",
+    "Give it the same settings as on the other node",
     raises=FarmError,
 )

@@ -31,7 +31,7 @@ FOREIGN_LISTENER = error(
 STANDBY_SETTINGS_DIFFER = error(
     "standby-settings-differ",
     "module {module} would run with other settings on {standby}: {files:,} is not as on {primary}",
-    "Give both servers the same settings, or mirror their directory with `farmctl module change {module} "
+    "Give both nodes the same settings, or mirror their directory with `farmctl module change {module} "
     "--add-directory PATH`. If they have to differ, add the file to `local` " + _LOCAL,
     runbook="switchover-refused",
     logged_as="module.unfit",
@@ -40,7 +40,7 @@ STANDBY_SETTINGS_DIFFER = error(
 STANDBY_VERSION_DIFFERS = warning(
     "standby-version-differs",
     "module {module} has another version of {packages} on {standby}",
-    "Install the update on both servers",
+    "Install the update on both nodes",
     runbook="update-application",
     nodes_in="standby",
 )

@@ -20,8 +20,8 @@ BACKUP_OF_OTHER_SERVER = refusal(
 )
 OTHER_AUTHORITY = refusal(
     "token-of-other-cluster",
-    "server {address}",
-    "it is not a member of the cluster that made the token",
+    "node {address}",
+    "it is not a node of the cluster that made the token",
     "Copy the whole line again; if it is right, somebody on the network answers for that address",
 )
 TOKEN_MISTYPED = TOKEN_INVALID.variant(
@@ -31,7 +31,7 @@ TOKEN_MISTYPED = TOKEN_INVALID.variant(
 )
 API_PORT_SILENT = refusal(
     "peer-api-unreachable",
-    "server {address}",
+    "node {address}",
     "TCP port {port} does not answer ({cause})",
     "Check the address, see `systemctl status farm-web` there, and let the port through: "
     "`farmctl node firewall --open`, "
@@ -40,10 +40,10 @@ API_PORT_SILENT = refusal(
 )
 PEER_CERTIFICATE_REJECTED = refusal(
     "peer-certificate-rejected",
-    "server {address}",
+    "node {address}",
     "TCP port {port} answers, but this server does not accept its certificate ({cause})",
-    "The certificate is only for that server's first address in farm.toml: use that address. If you did, compare the "
-    "servers' clocks, and see `farmctl status` there",
+    "The certificate is only for that node's first address in farm.toml: use that address. If you did, compare the "
+    "nodes' clocks, and see `farmctl status` there",
     raises=PeerError,
 )
 JOIN_TIMED_OUT = PEER_TIMED_OUT.variant(
@@ -55,7 +55,7 @@ JOIN_PORT_TAKEN = PORT_TAKEN.variant(
     remedy="See which program uses the port: `ss -{option}lnp sport = {port}`",
     raises=KernelError,
 )
-NO_MEMBER_IN_FILE = NO_SUCH_MEMBER.variant(text="farm.toml has no such member")
+NO_MEMBER_IN_FILE = NO_SUCH_MEMBER.variant(text="farm.toml has no such node")
 CLOCKS_DIFFER = refusal(
     "clocks-differ",
     "this server's clock",
@@ -66,7 +66,7 @@ ONLY_HEARTBEATS = refusal(
     "only-heartbeats",
     "{subject}",
     "heartbeats come from {nodes}, but no answer comes from farm-web there (TCP port {port})",
-    "See `systemctl status farm-web farmd` there, and let TCP port {port} through between the servers",
+    "See `systemctl status farm-web farmd` there, and let TCP port {port} through between the nodes",
 )
 CONFIG_FOLDER_MISSING = refusal(
     "config-folder-missing",
@@ -83,7 +83,7 @@ HAS_CLUSTER = refusal(
 )
 VIP_ANSWERS = VIP_TAKEN.variant(
     text="a host answers for it already, with MAC address {macs:,}",
-    remedy="To join a cluster that has this VIP, run `farmctl invite` on one of its servers. For a new cluster, use a "
+    remedy="To join a cluster that has this VIP, run `farmctl invite` on one of its nodes. For a new cluster, use a "
     "free address. If that host is keepalived, leave --vip out; if it is a load balancer, add --delivery external",
 )
 ADDRESS_IS_OWN = refusal(
@@ -113,7 +113,7 @@ DELIVERY_CROSSES_ROUTER = refusal(
 NEW_SERVER_BEHIND_ROUTER = DELIVERY_CROSSES_ROUTER.variant(
     text="it needs all nodes on one link, but a router is between {new} and {member}",
     remedy='If a load balancer or a provider brings the clients, set delivery = "external" in farm.toml on {member}, '
-    "run `farmctl apply` there, and join again. A server that only votes can join with --witness",
+    "run `farmctl apply` there, and join again. A node that only votes can join with --witness",
 )
 ADDRESS_RESERVED = ADDRESS_IS_OWN.variant(text="{cause}", remedy="Give one that a server could have")
 ADDRESS_NOT_LOCAL = ADDRESS_IS_OWN.variant(
@@ -125,16 +125,16 @@ NEW_SERVER_NOT_FLOODED = refusal(
     "no-delivery-works",
     "the new server",
     "its port of the switch does not get the frames that clients send to the VIPs",
-    "Let the switch flood unknown unicast to that port; in a hypervisor allow promiscuous mode for both servers' ports",
+    "Let the switch flood unknown unicast to that port; in a hypervisor allow promiscuous mode for both nodes' ports",
 )
 FORWARDED_FRAMES_BLOCKED = NEW_SERVER_NOT_FLOODED.variant(
-    text="the network drops the frames by which servers pass clients on to each other",
-    remedy="Put both servers into one VLAN, on ports that the switch does not isolate from each other",
+    text="the network drops the frames by which nodes pass clients on to each other",
+    remedy="Put both nodes into one VLAN, on ports that the switch does not isolate from each other",
 )
 PORT_NOT_SERVED = refusal(
     "port-not-served",
     "{address}:{port}",
-    "cluster {farm}, which this server is in, serves other ports there",
+    "cluster {farm}, which this node is in, serves other ports there",
     "Add a [[rule]] for port {port} to {path}, then run `farmctl apply`",
 )
 SERVER_WAS_REMOVED = refusal("server-was-removed", "{me}", "{cause}", "{remedy}")

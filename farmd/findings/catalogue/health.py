@@ -18,8 +18,8 @@ CLIENTS_UNSERVED = error("clients-unserved", "{why}", _EVENTS, runbook="some-cli
 NO_VIEW = error("no-view", "the nodes have not agreed on who serves", _EVENTS, runbook="no-quorum")
 NOT_LET_IN = NO_VIEW.variant(text="the other nodes have not let this node in yet")
 NODE_NOT_UP = error("node-not-up", "{node} is {state}", _EVENTS, runbook="node-lost")
-NODE_GONE = NODE_NOT_UP.variant(text="{node} has left the farm")
-SELF_GONE = NODE_NOT_UP.variant(text="this server takes no clients until it is back in the farm")
+NODE_GONE = NODE_NOT_UP.variant(text="{node} has left the cluster")
+SELF_GONE = NODE_NOT_UP.variant(text="this node takes no clients until it is back in the cluster")
 SELF_WITHOUT_LEASE = NODE_NOT_UP.variant(text="this node has no lease", runbook="no-quorum")
 NO_CLUSTER = error(
     "no-cluster",
@@ -33,7 +33,7 @@ NODE_UNAVAILABLE = error(
 NODE_UNATTENDED = NODE_UNAVAILABLE.variant(
     text="farmd does not run on {peer}, which keeps the clients of group {group}"
 )
-NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no server can serve all of group {group} ({why})")
+NODES_UNAVAILABLE = NODE_UNAVAILABLE.variant(text="no node can serve all of group {group} ({why})")
 SERVICE_AT_RISK = warning(
     "service-at-risk", "service {group} is at risk: {why}", "See `farmctl status`", runbook="node-unhealthy"
 )

@@ -9,23 +9,23 @@ from farmd.findings.finding import error, refusal, warning
 _OPEN = (
     "Run `farmctl node firewall --open` on {server}. If that finds nothing to open, see `nft list ruleset` "
     "there: clients "
-    "and the other servers must get in. If NAT passes that port on, accept `ct status dnat` in the chains `input` "
+    "and the other nodes must get in. If NAT passes that port on, accept `ct status dnat` in the chains `input` "
     "and `forward`"
 )
 PORT_CLOSED = error(
     "port-closed",
-    "another server cannot connect to {server} on tcp port {port}: a firewall may drop clients, too",
+    "another node cannot connect to {server} on tcp port {port}: a firewall may drop clients, too",
     _OPEN,
     runbook="firewall",
 )
 PORT_REJECTS = PORT_CLOSED.variant(
-    text="{server} refuses another server on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
+    text="{server} refuses another node on tcp port {port}, but not itself: a firewall may reject clients, or a NAT "
     "rule in `prerouting` is missing"
 )
 MIRROR_PORT_CLOSED = error(
     "mirror-port-blocked",
     "the mirror of {module} cannot connect anew: {me} does not reach TCP port {port} of {peer}",
-    "Open that port between the two servers: run `farmctl node firewall --open` on both",
+    "Open that port between the two nodes: run `farmctl node firewall --open` on both",
     action="firewall",
     runbook="firewall",
 )
@@ -38,7 +38,7 @@ FIREWALL_FAILED = refusal(
     "firewall-failed",
     "{program}",
     "{why}",
-    "As root on that server, run `farmctl node firewall`: it lists the ports and the commands that open them",
+    "As root on that node, run `farmctl node firewall`: it lists the ports and the commands that open them",
     raises=KernelError,
 )
 NFT_NOT_LASTING = warning(
@@ -68,7 +68,7 @@ JOIN_UDP_CLOSED = JOIN_TCP_CLOSED.variant(
 
 START_FAILED = refusal("start-failed", "{process}", "it did not start: {said}", "{see_log}", raises=FarmError)
 PROCESS_NOT_RUNNING = refusal(
-    "process-not-running", "{process}", "it does not run on this server", "{remedy}", raises=DaemonUnreachable
+    "process-not-running", "{process}", "it does not run on this node", "{remedy}", raises=DaemonUnreachable
 )
 PROCESS_NOT_STARTED = PROCESS_NOT_RUNNING.variant(text="{cause}")
 START_HANGS = refusal("start-hangs", "{process}", "{why}", "{see_log}", raises=TimedOut)

@@ -20,7 +20,7 @@ IS_INSTALLED_COPY = refusal(
     "Run the farmctl of the new version by its path, such as `~/.local/bin/farmctl node install`",
 )
 NOT_INSTALLED = refusal(
-    "not-installed", "farmd", "it is not installed on this server", "To delete what it has left, add --purge"
+    "not-installed", "farmd", "it is not installed on this node", "To delete what it has left, add --purge"
 )
 INSTALLED_FROM_PACKAGE = refusal(
     "installed-from-package", "farmd", "it was installed from its .{kind} here", "{remedy}"

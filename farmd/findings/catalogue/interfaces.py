@@ -11,7 +11,7 @@ _RAISED = {"severity": Severity.REFUSAL, "raises": KernelError}
 
 FENCE_BLOCKED = error(
     "fence-blocked",
-    "packets leave {me} by {interface} unseen by the fence, so its database might go on answering if the server hangs. "
+    "packets leave {me} by {interface} unseen by the fence, so its database might go on answering if the node hangs. "
     "It takes no clients that another node can serve",
     "If `tc qdisc show dev {interface}` lists `ingress`, delete that and let the program that made it use `clsact`. "
     "Otherwise give the filters in `tc filter show dev {interface} egress` a priority above 4804. "
@@ -98,8 +98,8 @@ NATIVE_MODE_ON_BOND = NATIVE_MODE_UNFIT.variant(
 
 NO_INTERFACE_WITH_ADDRESS = doctor.MEMBER_ADDRESS_MISSING.variant(
     about="address {address}",
-    text="the server has no interface with {address}",
-    remedy="Configure it, or correct `name` in [node] or this member's addresses in farm.toml.",
+    text="the node has no interface with {address}",
+    remedy="Configure it, or correct `name` in [node] or this node's addresses in farm.toml.",
     **_RAISED,
 )
 VIP_CONFIGURED_ELSEWHERE = doctor.VIP_ON_INTERFACE.variant(
@@ -109,7 +109,7 @@ VIP_CONFIGURED_ELSEWHERE = doctor.VIP_ON_INTERFACE.variant(
 )
 OWN_MAC_IS_VIRTUAL = doctor.VIRTUAL_MAC_IS_OWN.variant(
     about="interface {interface}",
-    text="its own MAC address is the farm's virtual MAC, so switches would learn it",
+    text="its own MAC address is the cluster's virtual MAC, so switches would learn it",
     remedy="Change virtual_mac in farm.toml, or the interface's.",
     **_RAISED,
 )

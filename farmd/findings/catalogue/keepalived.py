@@ -106,7 +106,7 @@ REHEARSAL_UNREADY = refusal(
 NOTHING_TO_REHEARSE = REHEARSAL_UNREADY.variant(
     about="rehearsal",
     text="the cluster has no floating VIP of this import",
-    remedy="Run `farmctl import take-over` first. To try a farm, run `farmctl drain`",
+    remedy="Run `farmctl import take-over` first. To try a cluster, run `farmctl drain`",
 )
 REHEARSAL_LOSES = refusal(
     "rehearsal-failed",

@@ -8,15 +8,15 @@ NOT_IN_A_CLUSTER = refusal(
     "not-in-a-cluster",
     "{me}",
     "this server is not in a cluster",
-    "Run this on a member; there `farmctl invite` prints the line that lets this server in. `farmctl init` begins a "
-    "new cluster",
+    "Run this on a node of one; there `farmctl invite` prints the line that lets this server in. `farmctl init` "
+    "begins a new cluster",
 )
-HAS_LEFT = refusal("has-left", "{me}", "this server has left the farm", "`farmctl undrain {me}` brings it back")
+HAS_LEFT = refusal("has-left", "{me}", "this node has left the cluster", "`farmctl undrain {me}` brings it back")
 NODE_IS_WITNESS = refusal("node-is-witness", "node {node}", "it is a witness and serves nothing", "Name a serving node")
 CANNOT_CALL_BACK = refusal(
     "cannot-call-back",
     "node {node}",
-    "it has left the farm, and cannot be called back: {cause}",
+    "it has left the cluster, and cannot be called back: {cause}",
     "Unless it boots now, switch {node} on, or restart farmd there. It then takes clients again",
     runbook="node-lost",
     raises=PeerError,
@@ -24,7 +24,7 @@ CANNOT_CALL_BACK = refusal(
 ALONE_ONLY_LOCALLY = refusal(
     "alone-only-locally",
     "{node} alone",
-    "only that server itself takes this command",
+    "only that node itself takes this command",
     "Run it on {node}, or run `farmctl --node {node} undrain {node} --alone`",
     runbook="no-quorum",
 )
@@ -49,7 +49,7 @@ COMMAND_OVERTAKEN = refusal(
 NO_VIEW_YET = refusal(
     "no-view-yet",
     "{action}",
-    "this node is not in the farm yet, so it cannot know who else would serve",
+    "this node is not in the cluster yet, so it cannot know who else would serve",
     "Run `farmctl status --wait`, then try again",
 )
 LAST_NODE = refusal(
@@ -96,7 +96,7 @@ WOULD_LOSE_QUORUM = refusal(
     runbook="reboot",
 )
 TIEBREAKER_NEEDED = WOULD_LOSE_QUORUM.variant(
-    text="{unreachable}, so the other server could not go on alone, and nobody would serve",
+    text="{unreachable}, so the other node could not go on alone, and nobody would serve",
     remedy="Fix that first (see `farmctl status`), or use --force",
 )
 VERSION_DIFFERS = refusal(
@@ -110,39 +110,39 @@ TOKEN_INVALID = refusal(
     "token-invalid",
     "the token",
     "it was used already, is mistyped, or is older than ten minutes",
-    "Get another one with `farmctl invite` on a member",
+    "Get another one with `farmctl invite` on a node of the cluster",
     runbook="join-fails",
     raises=NotPermitted,
 )
 ALREADY_A_MEMBER = refusal(
     "already-a-member",
     "the new server",
-    "{node} with {address} is a member already",
+    "{node} with {address} is in the cluster already",
     "Give the new server another name (`hostnamectl hostname NAME`) or address; if {node} is lost, run `farmctl "
-    "node replace {node}` on a member",
+    "node replace {node}` on another node",
     runbook="join-fails",
 )
 CLUSTER_FULL = refusal(
-    "cluster-full", "{name}", "a cluster has room for {most} servers", "First run `farmctl node remove NODE`"
+    "cluster-full", "{name}", "a cluster has room for {most} nodes", "First run `farmctl node remove NODE`"
 )
 NO_VOTE_FOR_OLD_KEYS = refusal(
     "no-vote-for-old-keys",
-    "this server",
-    "the cluster has newer keys, so this server is out and gets no vote",
-    "Let it join again: see `farmctl node replace`. If both servers say so, delete the vote in the store",
+    "this node",
+    "the cluster has newer keys, so this node is out and gets no vote",
+    "Let it join again: see `farmctl node replace`. If both nodes say so, delete the vote in the store",
     runbook="old-node-returns",
 )
 TIEBREAKER_UNUSABLE = refusal(
     "tiebreaker-unusable",
     "the store {place}",
     "{server} cannot use it: {cause}",
-    "Both servers must reach it: see its address, the firewall, and the credentials in {credentials}",
+    "Both nodes must reach it: see its address, the firewall, and the credentials in {credentials}",
     runbook="tiebreaker",
 )
 TIEBREAKER_UNSAFE = refusal(
     "tiebreaker-unsafe",
     "the store {place}",
-    "it does not honour conditional writes, so it could give its vote to both servers",
+    "it does not honour conditional writes, so it could give its vote to both nodes",
     "Update the store's software, or choose another store",
     runbook="tiebreaker",
 )

@@ -12,18 +12,18 @@ _AGAIN = "`farmctl module change {module}`"
 LAYOUT_NOT_IN_FORCE = warning(
     "layout-not-in-force",
     "module {module} still mirrors other directories or exclusions than its module.toml names{cause:?: {cause}}",
-    f"Run {_AGAIN} on this server. That restarts the application once",
+    f"Run {_AGAIN} on this node. That restarts the application once",
     runbook="switchover-refused",
 )
 DIRECTORY_NOT_YET_MIRRORED = LAYOUT_NOT_IN_FORCE.variant(
     severity=Severity.ERROR,
     text="module {module} does not mirror {folders:,} yet{cause:?: {cause}}",
-    remedy=f"Run {_AGAIN} on this server. That restarts the application once. "
+    remedy=f"Run {_AGAIN} on this node. That restarts the application once. "
     "If the right files are on {standby}, switch over first, and run it there",
 )
 STANDBY_KEEPS_LAYOUT = error(
     "standby-keeps-layout",
-    "module {module} has no standby, because this server cannot mirror its new directories: {cause}",
+    "module {module} has no standby, because this node cannot mirror its new directories: {cause}",
     "Fix that here. farmd tries again by itself",
     runbook="resync-stuck",
 )
@@ -101,7 +101,7 @@ STANDBY_MAY_TAKE_OVER = STANDBY_MOVE_NEEDS_PRIMARY.variant(
 )
 STANDBY_MOVE_WITHOUT_FARMD = STANDBY_MOVE_NEEDS_PRIMARY.variant(
     text="its mirror on {leaves} runs, but farmd there does not answer, so nothing would end that mirror",
-    remedy="Start farmd on {leaves}, or switch that server off",
+    remedy="Start farmd on {leaves}, or switch that node off",
 )
 MIRROR_CHANGE_HAS_NO_UNDO = refusal(
     "mirror-change-has-no-undo",

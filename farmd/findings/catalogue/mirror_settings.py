@@ -16,7 +16,7 @@ MIRROR_EXISTS = refusal(
     "mirror-exists",
     "mirror {mirror}",
     "{path} exists",
-    "If the other server was set up anew, `create` it there with `--id` and that file's value of `mirror`. For a "
+    "If the other node was set up anew, `create` it there with `--id` and that file's value of `mirror`. For a "
     "second mirror, choose another name",
 )
 MIRROR_PORT_HELD = refusal(
@@ -32,7 +32,7 @@ NOT_HOST_AND_PORT = WRONG_TYPE.variant(
     about="{text}", text="this is not HOST:PORT", remedy="Write for example 192.0.2.1:7800"
 )
 NOT_VOTERS = NOT_HOST_AND_PORT.variant(
-    text="this is not NUMBER=HOST:PORT,...", remedy="Have the farm write it: `farmctl node reload`"
+    text="this is not NUMBER=HOST:PORT,...", remedy="Have the cluster write it: `farmctl node reload`"
 )
 NOT_A_SIZE = NOT_HOST_AND_PORT.variant(text="this is not a size", remedy="Write for example 512M, 20G or 2T")
 BAD_SETTING = refusal(

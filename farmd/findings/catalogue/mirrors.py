@@ -37,11 +37,11 @@ SPLIT_BRAIN = error(
     events=("mirror.split-brain",),
 )
 MODULE_SPLIT_BRAIN = SPLIT_BRAIN.variant(  # `demote` is refused while the application runs.
-    remedy="Choose the server whose changes you will lose: clients may still be writing there. "
+    remedy="Choose the node whose changes you will lose: clients may still be writing there. "
     "Only if it is primary, run `farmctl module stop {mirror}` and `farmctl mirror demote {mirror}` there. "
     "Back its data up from the path that `farmctl status {mirror}` shows there as `replica at`. "
     "Run `farmctl mirror resync {mirror} --give-up` there. "
-    "If the server that you keep is not primary, run `farmctl node promote {mirror} --accept stale` on it. "
+    "If the node that you keep is not primary, run `farmctl node promote {mirror} --accept stale` on it. "
     "If you stopped the module, run `farmctl module start {mirror}` where you stopped it"
 )
 
@@ -57,9 +57,9 @@ NO_PRIMARY = error(
     action="look",
     events=("mirror.no-primary",),
 )
-STOPPED_ON_BOTH = "nobody serves its module, which is stopped on both servers"
+STOPPED_ON_BOTH = "nobody serves its module, which is stopped on both nodes"
 NO_PRIMARY_MODULE_STOPPED = NO_PRIMARY.variant(
-    text="mirror {mirror}: " + STOPPED_ON_BOTH, remedy="Run `farmctl module start {mirror}` on both servers"
+    text="mirror {mirror}: " + STOPPED_ON_BOTH, remedy="Run `farmctl module start {mirror}` on both nodes"
 )
 
 MIRROR_TROUBLE = warning(
@@ -107,7 +107,7 @@ LINK_LEAVES_MIRROR = warning(
 
 # ---- the voters' registers ----
 
-_MAY_STOP = "module {module} may stop if a server fails: "
+_MAY_STOP = "module {module} may stop if a node fails: "
 _VOTER_BOOTS_S = 30.0
 """A voter that boots or is upgraded sends heartbeats before its registers listen."""
 VOTER_UNREACHABLE = error(
@@ -121,26 +121,26 @@ VOTER_UNREACHABLE = error(
 VOTER_UNUSABLE = error(
     "voter-unusable",
     _MAY_STOP + "{peer} cannot vote on whose replica counts: {cause}",
-    "Fix that: `journalctl -u {unit}` on {peer} says more. Switch no other server off until then",
+    "Fix that: `journalctl -u {unit}` on {peer} says more. Switch no other node off until then",
     logged_as="registers.failed",
     after_s=_VOTER_BOOTS_S,
     runbook="tiebreaker-down",
 )
 REGISTERS_DOWN = warning(
     "registers-down",
-    "mirrors cannot ask this server who may serve: {cause}",
+    "mirrors cannot ask this node who may serve: {cause}",
     "See `journalctl -u {unit}`",
     runbook="tiebreaker-down",
 )
 REGISTERS_NOT_COPIED = warning(
     "registers-not-copied",
     "the registers, which say who may serve each mirror, cannot be copied to a new voter or a new disk: {cause}",
-    "Start the servers that are off, and make sure that they all reach each other on TCP port {port}",
+    "Start the nodes that are off, and make sure that they all reach each other on TCP port {port}",
     runbook="tiebreaker-down",
 )
 VOTER_IS_NEW = warning(
     "voter-is-new",
-    "this server is new: it cannot vote on a mirror's primary until it has copied the earlier votes",
-    "Leave the other servers on until this message is gone; that takes about {wait_s:g} s",
+    "this node is new: it cannot vote on a mirror's primary until it has copied the earlier votes",
+    "Leave the other nodes on until this message is gone; that takes about {wait_s:g} s",
     runbook="tiebreaker",
 )

@@ -78,7 +78,7 @@ SWITCHOVER_FIREWALL = refusal(
 )
 SWITCHOVER_MIRROR_PORT = SWITCHOVER_FIREWALL.variant(
     text="{peer} does not reach the mirror's port {place}, so only one replica would stay up to date",
-    remedy="The module stays here. Open that port in both servers' firewalls",
+    remedy="The module stays here. Open that port in both nodes' firewalls",
 )
 SWITCHOVER_CANNOT_START = refusal(
     "switchover-cannot-start",
@@ -99,19 +99,19 @@ MIRROR_DOES_NOT_ANSWER = MIRROR_UNREACHABLE.variant(text="its mirror does not an
 PROMOTION_WITHOUT_LEASE = refusal(
     "peer-may-serve",
     "module {module}",
-    "this server has no lease: it serves nobody, and {peer} may serve",
+    "this node has no lease: it serves nobody, and {peer} may serve",
     "First do what `farmctl status` says about that",
     runbook="no-primary",
 )
 PROMOTION_WITHOUT_TIEBREAKER = PROMOTION_WITHOUT_LEASE.variant(text="its tiebreaker cannot be asked: {cause}")
 PROMOTION_BESIDE_SILENT_PEER = PROMOTION_WITHOUT_LEASE.variant(
-    text="{peer} does not answer this server, but it is in the farm and has the module's clients",
-    remedy="Fix the network between the two servers, or switch {peer} off",
+    text="{peer} does not answer this node, but it is in the cluster and has the module's clients",
+    remedy="Fix the network between the two nodes, or switch {peer} off",
 )
 PEER_IS_PRIMARY = refusal(
     "peer-is-primary",
     "module {module}",
-    "it runs on {peer}, and must not run on both servers",
+    "it runs on {peer}, and must not run on both nodes",
     "To move it here, wait until the replicas are in sync, and run `farmctl switchover {module}` there. If they do not "
     "connect, open the mirror's port in the firewalls. Only to give up the data of {peer}, first run `farmctl --node "
     "{peer} module stop {module}`",
@@ -135,8 +135,8 @@ NO_ROOM_FOR_IMAGE = IMAGE_TOO_LARGE.variant(
 MIRROR_PORT_CLOSED = refusal(
     "mirror-port-closed",
     "TCP {ports:,}",
-    "this server cannot reach it, and the mirror needs it",
-    "Open the port between the farm's servers, there and in this server's firewall; nothing was changed",
+    "this node cannot reach it, and the mirror needs it",
+    "Open the port between the cluster's nodes, there and in this node's firewall; nothing was changed",
     runbook="resync-stuck",
 )
 NOT_A_STANDBY = refusal(
@@ -153,7 +153,7 @@ STANDBY_TEST_RUNNING = refusal(
     "Wait for the end: see `farmctl events`",
 )
 NO_SUCH_MIRROR = refusal(
-    "no-such-mirror", "mirror {mirror}", "this server has no such mirror", "{remedy}", raises=NotFound
+    "no-such-mirror", "mirror {mirror}", "this node has no such mirror", "{remedy}", raises=NotFound
 )
 MIRROR_TIMED_OUT = refusal(
     "mirror-timed-out",

@@ -33,7 +33,7 @@ NOT_IN_FORCE = "other nodes have a different version of it"
 MODULE_NOT_IN_FORCE = warning(
     "module-not-in-force",
     "module {module} is not in force: " + NOT_IN_FORCE,
-    "Run `farmctl apply` on this server, or change it in the same way on the others",
+    "Run `farmctl apply` on this node, or change it in the same way on the others",
     runbook="config-stuck",
 )
 MODULE_NOT_SERVING = warning(
@@ -80,7 +80,7 @@ CHECK_NEVER_PASSED = error(
 CHECK_NOT_RUN = warning(
     "check-not-run",
     "module {module} has a check {check} that farmd cannot run: {cause}",
-    "Fix that on this server. Until then the check's last result counts, and farmd would not notice a failure by it",
+    "Fix that on this node. Until then the check's last result counts, and farmd would not notice a failure by it",
     action="look",
     runbook="module-restarts",
 )
@@ -99,10 +99,9 @@ CHECKS_PAUSED = warning(
 )
 MODULE_WITHOUT_FARM = error(
     "module-without-farm",
-    "this server has data of module {module}, but no farm in farm.toml: farmd does not run that module",
-    "Put /etc/farmd back, and restart farmd. If it is lost, run `farmctl node replace` with this server's "
-    "name on another "
-    "member, and run here the line that it prints",
+    "this node has data of module {module}, but no cluster in farm.toml: farmd does not run that module",
+    "Put /etc/farmd back, and restart farmd. If it is lost, run `farmctl node replace` with this node's "
+    "name on another node, and run here the line that it prints",
     runbook="node-lost",
 )
 
@@ -143,7 +142,7 @@ STANDBY_TEST_FAILED = warning(
 )
 NO_AUTOMATIC_FAILOVER = warning(
     "no-automatic-failover",
-    "module {module} does not fail over by itself, as the two servers have no tiebreaker",
+    "module {module} does not fail over by itself, as the two nodes have no tiebreaker",
     "Choose a store for that with `farmctl cluster tiebreaker`, or let a third server join",
     runbook="tiebreaker",
     action="third-vote",
@@ -167,7 +166,7 @@ STANDBY_PORT_TAKEN = error(
 )
 STANDBY_LACKS_OWNER = error(
     "standby-user-differs",
-    "its files belong to user {owner} of {primary}, and this server has no such user",
+    "its files belong to user {owner} of {primary}, and this node has no such user",
     "Make sure that the user exists here, then run `farmctl module change NAME` on the primary",
     runbook="switchover-refused",
 )
@@ -181,9 +180,9 @@ DATA_NOT_MIRRORED = error(
 LINK_NOT_MIRRORED = DATA_NOT_MIRRORED.variant(severity=Severity.WARNING)
 LINKED_DATA_MISSING = error(
     "linked-data-missing",
-    "has a link to {folders:,}, which is not mirrored, and is missing or empty on this server",
+    "has a link to {folders:,}, which is not mirrored, and is missing or empty on this node",
     "If {standby} has those data, run `farmctl switchover {module}`, and do what `status` says there. "
-    "If neither server has any, delete the link, or mirror that directory, too",
+    "If neither node has any, delete the link, or mirror that directory, too",
     runbook="switchover-refused",
 )
 SETTINGS_INVALID = error(

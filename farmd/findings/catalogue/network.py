@@ -14,12 +14,12 @@ VIP_CLAIMED = error(
     events=("vip.claimed",),
 )
 VIP_CLAIMED_AT_SPARE_MAC = VIP_CLAIMED.variant(
-    text="{address} was announced at {mac}, the farm's virtual MAC that this node does not use now",
+    text="{address} was announced at {mac}, the cluster's virtual MAC that this node does not use now",
     remedy="Check that farmd runs on every node. If it does, look for a host that forges such announcements",
 )
 ADDRESS_CLAIMED = error(
     "address-claimed",
-    "another host has this server's own address {address}: {mac}",
+    "another host has this node's own address {address}: {mac}",
     _FIND_IT,
     runbook="node-unhealthy",
     events=("address.claimed",),
@@ -32,14 +32,14 @@ DUPLICATE_MAC = error(
 )
 VIRTUAL_MAC_TAKEN = error(
     "virtual-mac-taken",
-    "{host} sends from the farm's virtual MAC: switches bring clients' packets there, not to the nodes",
+    "{host} sends from the cluster's virtual MAC: switches bring clients' packets there, not to the nodes",
     "Find its port in the switch's table by {mac}, and give it a MAC address of its own",
     runbook="vip-silent",
     events=("virtual-mac.abused",),
 )
 VIRTUAL_MAC_MOVED = VIRTUAL_MAC_TAKEN.variant(
-    text="{host} sends from the farm's virtual MAC: VIPs are at {spare} for now, and move back when the switches have "
-    "forgotten that host"
+    text="{host} sends from the cluster's virtual MAC: VIPs are at {spare} for now, and move back when the switches "
+    "have forgotten that host"
 )
 
 # ---- switches ----
@@ -78,8 +78,8 @@ INTERFACE_IN_BRIDGE = error(
 )
 NO_KERNEL_FENCE = warning(
     "no-kernel-fence",
-    "no fence in the kernel: if this server hangs, its database may go on answering ({cause})",
-    "Have the balancer end its connections to a server that is down: see `farmctl help load-balancer`",
+    "no fence in the kernel: if this node hangs, its database may go on answering ({cause})",
+    "Have the balancer end its connections to a node that is down: see `farmctl help load-balancer`",
     runbook="load-balancer",
 )
 METRICS_UNAVAILABLE = warning(

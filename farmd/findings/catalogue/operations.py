@@ -45,7 +45,7 @@ NODE_STILL_ANSWERS = NODE_NOT_LOST.variant(
     text="its farmd still answers, so it would get the new keys",
     remedy="Switch {node} off, or run `systemctl disable --now farmd` there",
 )
-NOT_A_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such member", remedy="It has {members:,}", raises=Refused)
+NOT_A_MEMBER = NO_SUCH_NODE.variant(text="the cluster has no such node", remedy="It has {members:,}", raises=Refused)
 MODULE_IS_NO_MEMBER = NOT_A_MEMBER.variant(
     about="{name}", text="it is a module, not a node", remedy="To take it away, run `farmctl module remove {name}`"
 )
@@ -79,18 +79,18 @@ PEER_MAY_BE_NEWER = refusal(
     "it. If it is lost for good, first run `farmctl node promote {module} --accept stale` here",
 )
 MODULE_FOLDER_MISSING = refusal(
-    "module-folder-missing", "module {module}", "{folder} is missing", "Copy that folder from another server first"
+    "module-folder-missing", "module {module}", "{folder} is missing", "Copy that folder from another node first"
 )
 REMOVAL_LACKS_QUORUM = refusal(
     "change-lacks-quorum",
     "module {module}",
     "a majority of the voters must agree to its removal, and {away} cannot; it was not stopped",
-    "Bring them back. For a server that is lost for good, run `farmctl node replace NODE --alone`",
+    "Bring them back. For a node that is lost for good, run `farmctl node replace NODE --alone`",
 )
 LEAVES_ANYWAY = refusal(
     "leaves-anyway",
     "ready of {node}",
-    "it leaves all the same, as a server does that shuts down",
+    "it leaves all the same, as a node does that shuts down",
     "If {node} reboots, `farmctl status --wait` waits until it is back",
 )
 UPGRADE_UNHEALTHY = CLUSTER_UNHEALTHY.variant(
@@ -105,7 +105,7 @@ NODE_WITHOUT_PACKAGE = NOT_INSTALLED_FROM_PACKAGE.variant(
 PACKAGE_MISSING = PACKAGE_DOES_NOT_FIT.variant(
     about="{node}",
     text="it needs the .{kind} for {architecture}",
-    remedy="Give `farmctl upgrade` a package for each kind of server",
+    remedy="Give `farmctl upgrade` a package for each kind of node",
 )
 LEAVE_FAILED = refusal("leave-failed", "leave", "{cause}", "See `farmctl status`, then run this again")
 
@@ -114,15 +114,15 @@ LEAVE_FAILED = refusal("leave-failed", "leave", "{cause}", "See `farmctl status`
 NOT_AGREED = refusal(
     "command-not-agreed",
     "{command}",
-    "this server has not seen the other nodes agree to it; it may be cut off from them",
-    "See `farmctl status`. If other servers serve, run the command on one of them",
+    "this node has not seen the other nodes agree to it; it may be cut off from them",
+    "See `farmctl status`. If other nodes serve, run the command on one of them",
     raises=TimedOut,
 )
 """The command still waits. A script must not take it for done: farmd may drop it."""
 DRAIN_UNHEARD = refusal(
     "drain-unheard",
     "drain of {node}",
-    "the drain goes on, but this server does not hear {node} and cannot see when its last connection ends",
+    "the drain goes on, but this node does not hear {node} and cannot see when its last connection ends",
     "Ask {node} itself: `farmctl --node {node} drain {node}`",
     raises=PeerError,
 )
@@ -152,7 +152,7 @@ DRAIN_NOT_MOVED = refusal(
     "Leave {node} switched on, and see `farmctl status`",
     raises=TimedOut,
 )
-DRAINED_NODE_GONE = NO_SUCH_NODE.variant(text="it has left the farm, or was removed", remedy="See `farmctl status`")
+DRAINED_NODE_GONE = NO_SUCH_NODE.variant(text="it has left the cluster, or was removed", remedy="See `farmctl status`")
 LEAVE_UNCONFIRMED = refusal(
     "leave-timed-out",
     "leave",
@@ -161,12 +161,12 @@ LEAVE_UNCONFIRMED = refusal(
     raises=TimedOut,
 )
 NODE_DOES_NOT_LEAVE = LEAVE_UNCONFIRMED.variant(
-    about="node {node}", text="it does not leave the farm", remedy="Switch {node} off, then run this again"
+    about="node {node}", text="it does not leave the cluster", remedy="Switch {node} off, then run this again"
 )
 UNDRAIN_TIMED_OUT = refusal(
     "undrain-timed-out",
     "ready of {node}",
-    "it is not in the farm after {waited}",
+    "it is not in the cluster after {waited}",
     "It goes on trying: see `farmctl status`. If it comes back drained, run this again",
     raises=TimedOut,
 )
@@ -177,7 +177,7 @@ RELOAD_TIMED_OUT = refusal(
     "reload-timed-out",
     "reload",
     "farm.toml is valid, but farmd has not started with it after {waited}",
-    "See `farmctl status` and `journalctl -u farmd` on that server",
+    "See `farmctl status` and `journalctl -u farmd` on that node",
     raises=TimedOut,
 )
 RELOAD_NOT_ACCEPTED = refusal("reload-not-accepted", "reload", "{cause}", "", raises=FarmError)
@@ -193,7 +193,7 @@ REVISION_LATE_NO_FARMD = REVISION_LATE.variant(
     remedy="Run `systemctl start farmd` on {silent}: it then takes the revision by itself",
 )
 REVISION_LATE_NO_QUORUM = REVISION_LATE.variant(
-    text=_LATE + ": this server has no majority of the voters", remedy="{remedy}"
+    text=_LATE + ": this node has no majority of the voters", remedy="{remedy}"
 )
 MODULE_FILE_LATE = REVISION_LATE.variant(
     about="module {module}",
@@ -203,8 +203,8 @@ MODULE_FILE_LATE = REVISION_LATE.variant(
 VOTERS_LATE = refusal("voters-not-in-force", "the cluster", "{achieved}, but {cause}", "{remedy}", raises=TimedOut)
 REMOVED_VOTER_NEEDED = VOTERS_LATE.variant(
     about="new keys",
-    text="this server still needs the vote of a server that was removed",
-    remedy="Switch the removed server off. Then run `farmctl undrain NODE --alone` here, with this server's name",
+    text="this node still needs the vote of a node that was removed",
+    remedy="Switch the removed node off. Then run `farmctl undrain NODE --alone` here, with this node's name",
 )
 
 # ---- upgrades ----
@@ -212,7 +212,7 @@ REMOVED_VOTER_NEEDED = VOTERS_LATE.variant(
 NODE_UPGRADE_FAILED = UPGRADE_FAILED.variant(
     about="the upgrade of {node}",
     text="it {state}",
-    remedy="The servers after it keep their version. See `journalctl -u farm-upgrade` on {node}",
+    remedy="The nodes after it keep their version. See `journalctl -u farm-upgrade` on {node}",
     raises=FarmError,
 )
 UPGRADE_TIMED_OUT = refusal(

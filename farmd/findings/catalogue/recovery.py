@@ -133,8 +133,8 @@ RECOVERY_STUCK = STILL_DOWN.variant(
 NOTHING_TO_RECOVER = refusal(
     "not-recoverable-here",
     "recover",
-    "this server takes no part in a cluster",
-    "Run it on a member. After `leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
+    "this node takes no part in a cluster",
+    "Run it on a node that does. After `leave`, run `farmctl undrain NODE`. If all nodes are lost, first run "
     "`farmctl cluster restore FILE`. For a standalone mirror, use `farmctl node promote`",
     runbook="recover",
 )

@@ -8,7 +8,7 @@ NO_MAJORITY_ANSWERS = refusal(
     "register-unreachable",
     "the register",
     "no majority answers ({cause})",
-    "Start the servers that are off, and make sure that these TCP ports are open between all servers. "
+    "Start the nodes that are off, and make sure that these TCP ports are open between all nodes. "
     "If most voters are lost for good, run `farmctl recover`",
     runbook="tiebreaker-down",
     raises=PeerError,
@@ -23,7 +23,7 @@ WITNESS_HAS_OTHER_KEYS = WITNESS_SILENT.variant(
 STORE_SILENT = NO_MAJORITY_ANSWERS.variant(
     about="the store {place}",
     text="it does not answer ({cause})",
-    remedy="Check that both servers reach it, and that its credentials are right",
+    remedy="Check that both nodes reach it, and that its credentials are right",
 )
 REGISTER_CONTENDED = refusal(
     "register-contended",
@@ -45,5 +45,5 @@ CREDENTIALS_MALFORMED = refusal(
     raises=BadRequest,
 )
 CREDENTIALS_NOT_INCLUDED = CREDENTIALS_MALFORMED.variant(
-    about="include", text="{cause}", remedy="Write that file on both servers"
+    about="include", text="{cause}", remedy="Write that file on both nodes"
 )

@@ -24,7 +24,7 @@ RECEIVER_NOT_CONFINED = NO_PID_NAMESPACE.variant(
     remedy="The receiving side needs root and Linux 5.12 or newer; containers must allow mount namespaces",
 )
 RECEIVER_DISK_FAILED = RECEIVER_NOT_CONFINED.variant(
-    remedy="A disk of the receiving server has failed; `dmesg` there says why"
+    remedy="A disk of the receiving node has failed; `dmesg` there says why"
 )
 ACTIVITY_LOG_UNWRITABLE = refusal(
     "activity-log-failed",

@@ -113,7 +113,7 @@ PASS_FAILED_ON_PEER = PEER_FAILED.variant(about="{path}", remedy="{remedy}", rai
 VERIFY_FOUND_TOO_MUCH = VERIFY_INCONCLUSIVE.variant(
     text="more than {count:,} names differed or could not be compared while both replicas were in use",
     remedy="Verify again when less is written. If this recurs, see `dmesg` on both nodes, and find out which replica "
-    "is right: a resync overwrites the secondary's",
+    "is right: a resync overwrites the standby's",
     raises=FarmError,
 )
 OWN_FILES_IN_THE_WAY = warning(

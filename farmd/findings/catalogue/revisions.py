@@ -20,15 +20,15 @@ MODULE_EDIT_OVERTAKEN = refusal(
 )
 MODULE_ROLLBACK_REVIVES_MIRROR = ROLLBACK_REVIVES_MIRROR.variant(
     about="module {module}",
-    text="bringing it back would stop its application, and farmd no longer knows which server has the right data",
-    remedy="Run `farmctl module add` on the server with the data. `farmctl history` has its old settings",
+    text="bringing it back would stop its application, and farmd no longer knows which node has the right data",
+    remedy="Run `farmctl module add` on the node with the data. `farmctl history` has its old settings",
 )
 EDIT_BLOCKS_ROLLBACK = EDIT_DROPS_MEMBER.variant(
     about="rollback",
-    text="this server has an edit that is not in force",
+    text="this node has an edit that is not in force",
     remedy="To drop it, take back what `farmctl apply --dry-run` shows, and run `farmctl node reload`. To undo the "
     "last change on all "
-    "servers instead, run `farmctl rollback {number}`",
+    "nodes instead, run `farmctl rollback {number}`",
 )
 REVISION_TAKEN_BACK = CONFIRMED_TOO_LATE.variant(
     about="rollback",
@@ -42,7 +42,7 @@ LAST_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
 )
 OTHER_EDITS = EDIT_DROPS_MEMBER.variant(
     about="{files:,}",
-    text="it has an edit on this server that nobody has applied",
+    text="it has an edit on this node that nobody has applied",
     remedy="See `farmctl apply --dry-run`; then run `farmctl apply`, or take the edit back",
 )
 CHANGE_UNDER_WAY = refusal(
@@ -67,7 +67,7 @@ TOO_FEW_REACHED = refusal(
     "the configuration",
     "only {reached} of {voters} voters in farm.toml can be reached, and the others may be changing it too",
     "Bring them back; or add --alone: if both sides change it, the later change wins everywhere. If farm.toml "
-    "names servers that never existed, delete their [[member]] tables and run `farmctl apply --alone`",
+    "names nodes that never existed, delete their [[member]] tables and run `farmctl apply --alone`",
 )
 MODULES_TOO_LARGE = TOO_LARGE.variant(about="{folder}", text="the modules have more than {most_kib} KiB")
 MODULE_CHANGE_UNDONE = CONFIRMED_TOO_LATE.variant(
@@ -81,13 +81,13 @@ TOO_FEW_HAVE_REVISION = refusal(
     "too-few-voters-have-revision",
     "the configuration",
     "only {reached} of {voters} voters have revision {number}: {cause}",
-    "Fix that. Servers that have the revision pass it on; if `farmctl history` lacks it then, make the change again",
+    "Fix that. Nodes that have the revision pass it on; if `farmctl history` lacks it then, make the change again",
     raises=PeerError,
 )
 NO_SUCH_REVISION = refusal(
     "no-such-revision",
     "revision {number}",
-    "this server does not have that revision",
+    "this node does not have that revision",
     "See `farmctl history`",
     raises=NotFound,
 )
@@ -110,4 +110,4 @@ UNDO_BRINGS_REJECTED_BACK = CONFIRMED_TOO_LATE.variant(
 )
 NO_EARLIER_MODULE = NO_SUCH_REVISION.variant(about="module {module}", text="no earlier version of it is kept")
 CLUSTER_FILE_UNREADABLE = FILE_UNREADABLE.variant(remedy="Run farmd as root", raises=FarmError)
-CLUSTER_FILE_MISSING = CLUSTER_FILE_UNREADABLE.variant(remedy="Copy it from another server")
+CLUSTER_FILE_MISSING = CLUSTER_FILE_UNREADABLE.variant(remedy="Copy it from another node")

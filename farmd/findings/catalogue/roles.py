@@ -7,8 +7,7 @@ ARBITER_IS_NEW = refusal(
     "arbiter-disagrees",
     "promote",
     "the arbiter knows nothing of this mirror yet, as after a change of the store",
-    "Promote the server that was primary last. Only if that is this server, or {peer} is lost for good, promote "
-    "this node",
+    "Promote the node that was primary last. Only if that is this node, or {peer} is lost for good, promote this node",
     runbook="stale-replica",
 )
 ARBITER_IS_BEHIND = ARBITER_IS_NEW.variant(
@@ -81,8 +80,8 @@ PEER_HAS_UNMIRRORED_WRITES = refusal(
 BOTH_REPLICAS_NEW = refusal(
     "replica-is-new",
     "promote",
-    "nobody has said yet which server has the right files: both replicas are new, or were given up",
-    "Promote the server with the right files, which the other server then copies",
+    "nobody has said yet which node has the right files: both replicas are new, or were given up",
+    "Promote the node with the right files, which the other node then copies",
     runbook="no-primary",
 )
 REPLICA_IS_NEW = BOTH_REPLICAS_NEW.variant(

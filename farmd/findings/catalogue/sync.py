@@ -95,7 +95,7 @@ SYNC_UNREACHABLE = refusal(
     "sync-unreachable",
     "{peer}",
     "its sync agent cannot be reached at TCP port {port}: {cause}",
-    "Open that port, or see `journalctl -u farm-sync` there. A node that has left the farm is not asked",
+    "Open that port, or see `journalctl -u farm-sync` there. A node that has left the cluster is not asked",
     raises=PeerError,
 )
 SYNC_STALE = refusal(

@@ -15,7 +15,7 @@ PROGRAM_FAILED = refusal("program-failed", "{program}", "{cause}", "See `journal
 """`cause` is in the program's own words."""
 SYSTEMCTL_FAILED = PROGRAM_FAILED.variant(about="`{program}`", remedy="See `journalctl -xe`")
 UNITS_NOT_ENABLED = SYSTEMCTL_FAILED.variant(remedy="Run that command yourself")
-SYSTEMD_RUN_FAILED = PROGRAM_FAILED.variant(about="systemd-run", remedy="Use farmctl on a server instead")
+SYSTEMD_RUN_FAILED = PROGRAM_FAILED.variant(about="systemd-run", remedy="Use farmctl on a node instead")
 NFT_FAILED = PROGRAM_FAILED.variant(about="nftables table {table}", remedy="See `nft list ruleset`")
 SYSTEMCTL_TIMED_OUT = refusal(
     "program-timed-out",

@@ -15,8 +15,8 @@ FILE_EXISTS = refusal(
 FOLDER_EXISTS = FILE_EXISTS.variant(about="{folder}", text="it exists", remedy="Choose another folder, or remove it")
 NO_NODES_TO_ASK = NOT_IN_A_CLUSTER.variant(
     about="--node all",
-    text="this server is in no farm, or has left it",
-    remedy="Run it on a server that is in the farm, or name one server with --node",
+    text="this node is in no cluster, or has left it",
+    remedy="Run it on a node that is in the cluster, or name one node with --node",
 )
 FLOOD_TEST_NOT_NEEDED = refusal(
     "behind-load-balancer",
@@ -84,7 +84,7 @@ JOURNALCTL_MISSING = CERTBOT_MISSING.variant(
 )
 EDITOR_MISSING = CERTBOT_MISSING.variant(
     about="EDITOR",
-    text="this server has no editor that farmctl knows",
+    text="this node has no editor that farmctl knows",
     remedy="Install nano, or set the variable EDITOR",
     raises=BadRequest,
 )

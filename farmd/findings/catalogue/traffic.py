@@ -10,10 +10,10 @@ _START = (
 )
 _WHO_SERVES = (
     "{able:?; clients are served by {able}}"
-    "{is_refused:?, and no other server can serve all of group {group}: some new clients are refused}"
+    "{is_refused:?, and no other node can serve all of group {group}: some new clients are refused}"
 )
 _OWN_GROUPS = (
-    "{is_mixed:?; or give each service a group of its own in farm.toml, so that each goes to servers that have it}"
+    "{is_mixed:?; or give each service a group of its own in farm.toml, so that each goes to nodes that have it}"
 )
 
 NO_LISTENER = error(
@@ -73,7 +73,7 @@ GROUP_UNSERVED = error(
 )
 MODULE_UNSERVED = error(
     "module-unserved",
-    "nobody serves {module}{pair:?; its servers are {pair}}",
+    "nobody serves {module}{pair:?; its nodes are {pair}}",
     "See `farmctl status` on {servers}",
     runbook="no-primary",
 )
@@ -105,7 +105,7 @@ TWO_DATABASES = refusal(
     "rule {rule}",
     "without the mirror of module {former}, it can send clients to two databases",
     "Take that rule out: `farmctl module remove {former}` does so while the module is there. "
-    "Only if several servers may serve that port at once, delete {file} on each server",
+    "Only if several nodes may serve that port at once, delete {file} on each node",
     runbook="split-brain",
 )
 NO_SECOND_DATABASE = "Do not start a second database: first fix rule {rule}"

@@ -52,6 +52,6 @@ TRIAL_GAVE_WAY = refusal(
     "standby-test-stopped",
     "the drill",
     "it was stopped, because the standby is needed, is being updated, or is not in sync with a primary",
-    "Try again when `farmctl status` shows it as SECOND",
+    "Try again when `farmctl status` shows it as the standby",
     runbook="test-failover",
 )

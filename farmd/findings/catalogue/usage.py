@@ -38,9 +38,9 @@ PROMOTION_IS_LOCAL = COMMAND_IS_LOCAL.variant(
     text="a standalone mirror is promoted on the node itself", remedy="Log in on {node} and run it without --node"
 )
 NO_PORTS_TO_OPEN = NOT_IN_A_CLUSTER.variant(
-    about="this server",
+    about="this node",
     text="it is in no cluster",
-    remedy="`farmctl init` and `join` open its ports. For members behind a router, add --from NETWORK",
+    remedy="`farmctl init` and `join` open its ports. For nodes behind a router, add --from NETWORK",
     raises=BadRequest,
 )
 
@@ -75,9 +75,9 @@ OPTIONS_NEED_READY_MODULE = _DOES_NOT_APPLY(
 # ---- values that are missing ----
 
 VIP_MISSING = VALUE_MISSING.variant(
-    about="--vip", text="the farm has no virtual IP yet", remedy="Write farmctl module add {name} --vip ADDRESS"
+    about="--vip", text="the cluster has no virtual IP yet", remedy="Write farmctl module add {name} --vip ADDRESS"
 )
-VIP_AMBIGUOUS = VIP_MISSING.variant(text="the farm has several virtual IPs")
+VIP_AMBIGUOUS = VIP_MISSING.variant(text="the cluster has several virtual IPs")
 SERVICE_PORT_MISSING = VALUE_MISSING.variant(
     about="{argument}",
     text="the port is missing",
@@ -97,11 +97,11 @@ XPATH_MISSING = VALUE_MISSING.variant(
 # ---- values that mean nothing ----
 
 BAD_OWN_ADDRESS = WRONG_TYPE.variant(about="--address", text="{text} is not an IP address", remedy="See `ip address`")
-BAD_IP_VERSION = BAD_OWN_ADDRESS.variant(text="the cluster's servers use IPv{version}")
+BAD_IP_VERSION = BAD_OWN_ADDRESS.variant(text="the cluster's nodes use IPv{version}")
 BAD_NEW_VIP = BAD_OWN_ADDRESS.variant(about="--vip", remedy="Give an address that no server has yet")
-BAD_MEMBER_ADDRESS = BAD_OWN_ADDRESS.variant(about="ADDRESS", remedy="Copy the line that the other server printed")
+BAD_MEMBER_ADDRESS = BAD_OWN_ADDRESS.variant(about="ADDRESS", remedy="Copy the line that the other node printed")
 BAD_ROUTER = BAD_OWN_ADDRESS.variant(
-    about="--router", remedy="Give the router's address in this server's network, such as 192.0.2.1 or 2001:db8::1"
+    about="--router", remedy="Give the router's address in this node's network, such as 192.0.2.1 or 2001:db8::1"
 )
 ROUTER_IS_RESERVED = BAD_ROUTER.variant(text="no router can have {address}")
 ROUTER_IS_LINK_LOCAL = BAD_ROUTER.variant(text="{address} is link-local")

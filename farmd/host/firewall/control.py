@@ -56,7 +56,7 @@ def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData
 async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
     """`examine`, for farmd. Raises FarmError."""
     words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(one) for one in openings]])]
-    step = "Run `farmctl node firewall --open` on that server"
+    step = "Run `farmctl node firewall --open` on that node"
     end = await systemd.run_unconfined(words, "farmd looks at the firewall", step)
     if end.failure:
         raise FIREWALL_FAILED.error(program="the firewall", why=end.failure)

@@ -72,7 +72,7 @@ def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -
     except (OSError, ValueError) as error:
         report(
             f"{path} cannot be read: {reason(error)}. So farmd begins with the usual virtual MAC. "
-            "If the farm uses the spare one, farmd finds that out within seconds"
+            "If the cluster uses the spare one, farmd finds that out within seconds"
         )
     return config
 

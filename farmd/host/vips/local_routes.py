@@ -62,7 +62,7 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
     """
     for version in (4, 6):
         led, left = ([_led(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure))
-        with refusals("routes to other servers"):
+        with refusals("routes to other nodes"):
             _follow(version, led, left, way)
 
 

@@ -76,7 +76,7 @@ def poll(
     remedy = "See `ip address` and `ip link`"
     isolation = f"{listed(dead)} is down, or its cable is out" if dead else ""
     if lost := set(own) - there.keys():
-        isolation = f"this server has no address {listed([str(address) for address in lost])}"
+        isolation = f"this node has no address {listed([str(address) for address in lost])}"
         if name := next((others[address] for address in there if address in others), ""):
             isolation += f", but has an address of {name}"
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'

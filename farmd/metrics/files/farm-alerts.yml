@@ -37,7 +37,7 @@ groups:
         labels: {severity: critical, code: "", member: "", impact: "", runbook: ""}
         annotations:
           summary: A service is down.
-          description: 'No node serves {{ $labels.service }} of farm {{ $labels.farm }}. The cause is {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: 'No node serves {{ $labels.service }} of cluster {{ $labels.farm }}. The cause is {{ $labels.code }}{{ with $labels.member }} on {{ . }}{{ end }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           member: '{{ $labels.member }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
@@ -47,8 +47,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: No node of a farm serves, or none can be scraped.
-          description: 'No scraped node of farm {{ $labels.farm }} may answer clients. Usually more than half of the servers are off or cut off. `farmctl status` on any node says why.'
+          summary: No node of a cluster serves, or none can be scraped.
+          description: 'No scraped node of cluster {{ $labels.farm }} may answer clients. Usually more than half of the nodes are off or cut off. `farmctl status` on any node says why.'
           code: no-lease
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/no-quorum.html'
 
@@ -57,7 +57,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No node of any farm is known.
+          summary: No node of any cluster is known.
           description: 'Prometheus has no metric farm_up. Compare its scrape configuration with what `farmctl cluster metrics` prints.'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
@@ -66,8 +66,8 @@ groups:
         for: 15s
         labels: {severity: critical, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
-          summary: Another host claims a virtual IP of a farm.
-          description: 'A host outside farm {{ $labels.farm }} announces one of its VIPs, and takes clients. `farmctl status` names its MAC address.'
+          summary: Another host claims a virtual IP of a cluster.
+          description: 'A host outside cluster {{ $labels.farm }} announces one of its VIPs, and takes clients. `farmctl status` names its MAC address.'
           code: '{{ $labels.code }}'
           member: '{{ $labels.member }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
@@ -77,8 +77,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: Both nodes of a farm serve alone.
-          description: 'The two nodes of farm {{ $labels.farm }} do not hear each other, and both answer clients. Repair the link between them, and add a tiebreaker.'
+          summary: Both nodes of a cluster serve alone.
+          description: 'The two nodes of cluster {{ $labels.farm }} do not hear each other, and both answer clients. Repair the link between them, and add a tiebreaker.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
 
       - alert: FarmMemberDown
@@ -88,8 +88,8 @@ groups:
         for: 30s
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A member of a farm has failed.
-          description: '{{ $labels.member }} of farm {{ $labels.farm }} sends no heartbeats. The other nodes serve its clients. It joins again by itself when it comes back.'
+          summary: A node of a cluster has failed.
+          description: '{{ $labels.member }} of cluster {{ $labels.farm }} sends no heartbeats. The other nodes serve its clients. It joins again by itself when it comes back.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-lost.html'
 
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: Nothing listens on a port of a service on some nodes.
-          description: 'Nothing listens on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). The other nodes serve its clients. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: 'Nothing listens on {{ $labels.member }} (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). The other nodes serve its clients. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
@@ -109,7 +109,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: An application does not run or fails its checks on some nodes.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what is wrong.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what is wrong.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
@@ -123,7 +123,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: A standby is behind, so it could not take over.
-          description: 'The replica on {{ $labels.member }} is not in sync, or could not catch up (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}): {{ $labels.code }}. It may not take over if the primary fails. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: 'The replica on {{ $labels.member }} is not in sync, or could not catch up (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}): {{ $labels.code }}. It may not take over if the primary fails. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -133,7 +133,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: An application does not start on its standby.
-          description: 'The trial start on {{ $labels.member }} has failed (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}), so it may not take over. `farmctl status` says why.'
+          description: 'The trial start on {{ $labels.member }} has failed (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}), so it may not take over. `farmctl status` says why.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/switchover-refused.html'
 
@@ -144,7 +144,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: Some clients fail, or the next failure may not be survived.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -160,7 +160,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node answers clearly slower than the others.
-          description: 'Clients wait longer on {{ $labels.member }} than on the other nodes (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` shows the response times.'
+          description: 'Clients wait longer on {{ $labels.member }} than on the other nodes (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` shows the response times.'
           code: node-slow
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/some-clients-fail.html'
 
@@ -170,7 +170,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: An application serves clients, but a check of it fails or cannot be run.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what the check saw.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status --verbose` there says what the check saw.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
@@ -179,8 +179,8 @@ groups:
         for: 10m
         labels: {severity: warning, code: "", member: "", service: "", impact: "", runbook: ""}
         annotations:
-          summary: The nodes of a farm have different configurations.
-          description: 'A change is not in force on all nodes of farm {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          summary: The nodes of a cluster have different configurations.
+          description: 'A change is not in force on all nodes of cluster {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           member: '{{ $labels.member }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/config-stuck.html'
@@ -191,7 +191,7 @@ groups:
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
           summary: Somebody sends heartbeats that the nodes refuse.
-          description: '{{ $labels.code }} in farm {{ $labels.farm }}, about {{ $labels.member }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: '{{ $labels.code }} in cluster {{ $labels.farm }}, about {{ $labels.member }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -200,8 +200,8 @@ groups:
         for: 5m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: Heartbeats or other packets of a member get lost.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}). If more are lost, the farm takes that member for dead. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          summary: Heartbeats or other packets of a node get lost.
+          description: '{{ $labels.code }} on {{ $labels.member }} (cluster {{ $labels.farm }}). If more are lost, the cluster takes that node for dead. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -212,7 +212,7 @@ groups:
         labels: {severity: warning, impact: "", runbook: ""}
         annotations:
           summary: A disk, a tiebreaker, a certificate or the like needs attention.
-          description: '{{ $labels.code }} on {{ $labels.member }} (farm {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          description: '{{ $labels.code }} on {{ $labels.member }} (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -221,8 +221,8 @@ groups:
         for: 15m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A node has been out of its farm for longer than a reboot takes.
-          description: '{{ $labels.member }} is not back in farm {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
+          summary: A node has been out of its cluster for longer than a reboot takes.
+          description: '{{ $labels.member }} is not back in cluster {{ $labels.farm }}: {{ $labels.code }}. `farmctl top` has the details, and `farmctl help {{ $labels.code }}` the remedy.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/{{ $labels.runbook }}.html'
 
@@ -231,8 +231,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: A node is in its farm, but its metrics cannot be scraped.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} does not answer at {{ $labels.instance }}. Run `farmctl cluster metrics` on a node, and check the firewalls.'
+          summary: A node is in its cluster, but its metrics cannot be scraped.
+          description: '{{ $labels.node }} of cluster {{ $labels.farm }} does not answer at {{ $labels.instance }}. Run `farmctl cluster metrics` on a node, and check the firewalls.'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/monitoring.html'
 
       - alert: FarmCollectorFailing
@@ -241,7 +241,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A part of a node's metrics cannot be read.
-          description: 'The exporter of {{ $labels.node }} in farm {{ $labels.farm }} gets no answer from farmd. See `farmctl logs` there.'
+          description: 'The exporter of {{ $labels.node }} in cluster {{ $labels.farm }} gets no answer from farmd. See `farmctl logs` there.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       # Faults that end too soon for the alerts above, but come again.
@@ -252,8 +252,8 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Members of a farm fail again and again.
-          description: 'In farm {{ $labels.farm }} members failed {{ $value | printf "%.0f" }} times within 30 minutes. Look for a bad link or an overloaded host.'
+          summary: Nodes of a cluster fail again and again.
+          description: 'In cluster {{ $labels.farm }} nodes failed {{ $value | printf "%.0f" }} times within 30 minutes. Look for a bad link or an overloaded host.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       - alert: FarmModuleRestarts
@@ -264,7 +264,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An application fails again and again.
-          description: '{{ $labels.node }} of farm {{ $labels.farm }} has restarted module {{ $labels.module }} {{ $value }} times. After `max_loop` restarts it stays stopped.'
+          description: '{{ $labels.node }} of cluster {{ $labels.farm }} has restarted module {{ $labels.module }} {{ $value }} times. After `max_loop` restarts it stays stopped.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/module-restarts.html'
 
       - alert: FarmEngineRestarting
@@ -273,7 +273,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A node's membership engine ends again and again.
-          description: 'The engine of {{ $labels.node }} in farm {{ $labels.farm }} has ended several times within 15 minutes. `journalctl -u farm-engine` there says why.'
+          description: 'The engine of {{ $labels.node }} in cluster {{ $labels.farm }} has ended several times within 15 minutes. `journalctl -u farm-engine` there says why.'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/node-unhealthy.html'
 
       - alert: FarmDrainForgotten
@@ -281,7 +281,7 @@ groups:
         for: 4h
         labels: {severity: info, code: "", impact: "", runbook: ""}
         annotations:
-          summary: A member of a farm has been drained for hours.
-          description: '{{ $labels.member }} of farm {{ $labels.farm }} takes no new clients. `farmctl undrain {{ $labels.member }}` ends that.'
+          summary: A node of a cluster has been drained for hours.
+          description: '{{ $labels.member }} of cluster {{ $labels.farm }} takes no new clients. `farmctl undrain {{ $labels.member }}` ends that.'
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/how-to/reboot.html'

@@ -250,11 +250,11 @@ class MirrorPeer:
                     data += more
             magic, kind, node, mirror, token = _GREETING.unpack(data)
             if magic != _MAGIC or mirror != self._mirror or node != self.config.other:
-                why = "it was created with another --id, or with the same --node as this server"
+                why = "it was created with another --id, or with the same --node as this node"
                 step = (
-                    "On the server that was set up last, stop and remove the mirror, and create it again. Both servers "
+                    "On the node that was set up last, stop and remove the mirror, and create it again. Both nodes "
                     "need the same --id and a different --number. The id is data.mirror.mirror in "
-                    f"`farmctl status {self.config.name} --json` on the other server"
+                    f"`farmctl status {self.config.name} --json` on the other node"
                 )
                 raise ConnectionResetError(f"it is not a node of this mirror: {why}. {step}")
             if self.barred:

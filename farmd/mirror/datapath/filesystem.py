@@ -237,7 +237,7 @@ class MirrorFileSystem:
         """Handles (`beneath.pack`) of files that are still linked, but only under names unknown to the data path."""
         buffer = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
         count = self._lib.mirror_unknown_names(self._fs, buffer, _MOST_UNKNOWN_NAMES)
-        self._check(count, "files without a known name", "Make sure that this server has free memory.")
+        self._check(count, "files without a known name", "Make sure that this node has free memory.")
         return {self._handle(each) for each in buffer[0:count]}
 
     def look_up(self, path: bytes) -> None:

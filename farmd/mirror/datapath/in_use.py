@@ -134,7 +134,7 @@ def why_slow() -> str:
         return ""
     most = ", ".join(name for name, _ in by_user[user].most_common(3))
     return (
-        f"The mirror checks every open file of this server, and user {user} has up to {total:,}. These processes "
+        f"The mirror checks every open file of this node, and user {user} has up to {total:,}. These processes "
         f"have the most: {most}. End that user's processes if they are not needed (`ps -U {user}`)"
     )
 

@@ -30,7 +30,7 @@ def _object(folders: list[Path]) -> None:
             is_mounted = not all(map(guard_mounts.is_guarded, hidden))
             if is_mounted and is_running(folder) and not config.has_module(folder):
                 sys.stdout.write(
-                    f"farmd is not removed: this server is the primary of mirror {config.name}. Stop the programs "
+                    f"farmd is not removed: this node is the primary of mirror {config.name}. Stop the programs "
                     f"that use it, run `farmctl switchover {config.name}` or `farmctl mirror stop {config.name}`, "
                     "and try again\n"
                 )

@@ -142,7 +142,7 @@ class AgentCalls:
             return await self._limit(body.rate_bytes_s)
         if verb == "peer-gone":
             self._agent.peer.say(TakesOver().encode())
-            self._agent.peer.drop("the farm no longer hears the peer's server")
+            self._agent.peer.drop("the cluster no longer hears the peer's node")
             return {"text": _DONE[verb]}
         if verb == "application-ended":
             # On a primary this report is out of date: the application may have been started again since.

@@ -309,7 +309,9 @@ def not_in_sync(state: MirrorState, verb: str) -> FarmError:
 
 def wrong_role(verb: str, role: str, next_step: str) -> FarmError:
     """A node in this role cannot carry out the request."""
-    return WRONG_ROLE.error(command=verb, role=role, remedy=next_step)
+    return WRONG_ROLE.error(
+        command=verb, role="the standby" if role == MirrorPhase.SECONDARY else role, remedy=next_step
+    )
 
 
 def listed(history: History) -> str:

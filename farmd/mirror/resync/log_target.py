@@ -99,7 +99,7 @@ class LogResyncTarget:
         except PeerError:
             raise
         except Exception as error:  # a hostile frame may raise anything
-            text = f"the secondary could not make a change: {str(error) or type(error).__name__}"
+            text = f"the standby could not make a change: {str(error) or type(error).__name__}"
             self._link.send(Op.FAILED, {"text": text})
             self._link.flush()
             raise CHANGE_NOT_APPLIED.error(cause=text) from error

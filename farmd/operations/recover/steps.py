@@ -125,7 +125,7 @@ class Recovery:
         }
         for option, names in modules.items():
             _require_known(option, names, "mirror module", pairs)
-        _require_known("--off", self._consent.off, "member", members)
+        _require_known("--off", self._consent.off, "node", members)
         for name, node in choices.keep.items():
             present = [one for one in pairs[name].nodes if one not in missing_nodes(self._health)]
             _require_known("--keep", [node], f"running node with a replica of {name}", present)

@@ -284,17 +284,17 @@ async def test_processes_are_counted_by_name_and_command_line() -> None:
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 async def test_an_address_answers_pings_and_is_here(address: str) -> None:
     assert await look(CheckKind.PING, address) == f"{address} answers"
-    assert await look(CheckKind.ADDRESS, address) == f"this server has {address}"
+    assert await look(CheckKind.ADDRESS, address) == f"this node has {address}"
 
 
 async def test_an_address_that_is_elsewhere() -> None:
-    assert await look(CheckKind.ADDRESS, "192.0.2.77") == "failed: this server does not have 192.0.2.77"
+    assert await look(CheckKind.ADDRESS, "192.0.2.77") == "failed: this node does not have 192.0.2.77"
 
 
 async def test_interfaces() -> None:
     assert await look(CheckKind.INTERFACE, "lo") == "lo has a carrier"
     assert await look(CheckKind.INTERFACE, "none0") == "failed: there is no interface none0"
-    assert "the server has no interface with 192.0.2.77" in await look(CheckKind.INTERFACE, "192.0.2.77")
+    assert "the node has no interface with 192.0.2.77" in await look(CheckKind.INTERFACE, "192.0.2.77")
 
 
 async def test_scripts(tmp_path: Path) -> None:

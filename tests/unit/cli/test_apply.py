@@ -12,7 +12,7 @@ from farmd.cli.output import envelope
 from farmd.client import Client
 
 CHANGES = "+ port = 81\n\nNobody will serve this any more"
-MEMBERS_STAY = "The servers keep their new addresses and names, even if nobody confirms this change"
+MEMBERS_STAY = "The nodes keep their new addresses and names, even if nobody confirms this change"
 """As 0.4.0 and earlier word it."""
 
 
@@ -62,7 +62,7 @@ def test_apply_goes_on_when_a_restart_cuts_the_answer_off(ctl, tmp_path, monkeyp
         (
             {"kept_by_undo": ["farm.toml", "modules/db/module.toml"]},
             "-",
-            "the new server addresses and server names will",
+            "the new node addresses and node names will",
         ),
     ],
 )

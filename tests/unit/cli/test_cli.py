@@ -170,7 +170,7 @@ def test_refused_and_not_found_come_from_the_daemon(farm: Served, capsys: pytest
     assert run(["ready", "node9"]) == 4
     assert capsys.readouterr().err == (
         "farmctl: drain node1: no other node would serve. Bring another node up first, or use --force.\n"
-        "farmctl: node node9: the farm has no such member. It has node1, node2, node3.\n"
+        "farmctl: node node9: the cluster has no such node. It has node1, node2, node3.\n"
     )
 
 
@@ -477,7 +477,7 @@ def test_check_config(ctl, tmp_path):
     file = write_farm(tmp_path, interface="eth0", peers=["10.77.0.12", "10.77.0.13"])
 
     said = ctl("check-config", str(file)).out
-    assert said == f"{file}: valid. Cluster alone: 3 members, 1 VIP, 1 rule; this node is node1.\n"
+    assert said == f"{file}: valid. Cluster alone: 3 nodes, 1 VIP, 1 rule; this node is node1.\n"
     assert json.loads(ctl("check-config", str(file), "--json").out)["data"] == {"valid": True, "problems": []}
 
 

@@ -128,7 +128,7 @@ def test_the_wait_ends_when_somebody_ends_the_drain(farm: Served) -> None:
 def test_a_node_that_is_away_stays_drained(ctl, farm):
     farm.backend.current["members"][1].update({"state": "failed", "connections": None})
 
-    assert "not in the farm (failed)" in ctl("drain", "node2").err
+    assert "not in the cluster (failed)" in ctl("drain", "node2").err
 
 
 def test_a_node_that_only_others_hear_is_not_drained(farm: Served) -> None:
@@ -192,7 +192,7 @@ def test_leave_waits_while_farmd_starts_again_and_fails_if_it_ends_too_early(
         if faults:
             raise faults.pop(0)
         if has_left:
-            farm.backend.log.append("leave.begun", "node1 leaves the farm now", {})
+            farm.backend.log.append("leave.begun", "node1 leaves the cluster now", {})
             return farm_status() | {"members": []}
         raise DaemonUnreachable("farmd", "it ended", "-")
 

@@ -156,7 +156,7 @@ def test_a_server_that_has_left_is_not_healthy(nodes: dict[str | None, MagicMock
 
 
 def test_ready_fails_for_a_server_that_shuts_down(nodes: dict[str | None, MagicMock]) -> None:
-    leaves = [{"text": "node2 leaves the farm", "values": {"node": "node2"}, "is_departure": True}]
+    leaves = [{"text": "node2 leaves the cluster", "values": {"node": "node2"}, "is_departure": True}]
     looks = [{"phase": "serving", "members": [], "problems": each} for each in (leaves, [], leaves)]
     nodes[None].status.side_effect = [MagicMock(data=each) for each in looks]
     with raises_kind(LEAVES_ANYWAY, node="node2"):
@@ -169,4 +169,4 @@ def test_a_second_leave_is_no_error(nodes: dict[str | None, MagicMock], capsys: 
         leave(SESSION)
     nodes[None].status.return_value.data.update(phase="left")
     leave(SESSION)
-    assert lines(capsys) == ["node1 has left the farm already"]
+    assert lines(capsys) == ["node1 has left the cluster already"]

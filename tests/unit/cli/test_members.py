@@ -150,12 +150,12 @@ def test_a_server_cannot_prevent_its_removal_by_closing_its_port(cluster, monkey
 
 @pytest.mark.parametrize("order", ["third-vote", "voters"])
 def test_a_removal_says_that_two_servers_need_a_tiebreaker(cluster, order, monkeypatch, capsys):
-    problems = [{"text": "the two servers have no tiebreaker", "next_step": "Choose a store", "order": order}]
+    problems = [{"text": "the two nodes have no tiebreaker", "next_step": "Choose a store", "order": order}]
     monkeypatch.setattr(
         cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, "problems": problems})
     )
     members.remove(Session.from_environment(), "node3")
-    assert "the two servers have no tiebreaker. Choose a store" in capsys.readouterr().err
+    assert "the two nodes have no tiebreaker. Choose a store" in capsys.readouterr().err
 
 
 def test_a_server_whose_vote_is_needed_is_not_made_to_leave(cluster, monkeypatch):
@@ -227,7 +227,7 @@ def test_a_removal_is_not_done_while_the_removed_server_votes(cluster, monkeypat
     said = {"voter_change": late}
     monkeypatch.setattr(cluster, "status", lambda: SimpleNamespace(data={"members": cluster.members, **said}))
     monkeypatch.setattr(change, "_VOTERS_S", 0)
-    with raises_kind(VOTERS_LATE, achieved="node3 is no longer a member", cause=late["text"]):
+    with raises_kind(VOTERS_LATE, achieved="node3 is no longer in the cluster", cause=late["text"]):
         members.remove(Session.from_environment(), "node3")
     assert cluster.changes == ["node3", "add", "use", "drop"]
 
@@ -252,8 +252,8 @@ def test_a_playbook_may_run_init_and_join_again(tmp_path: Path, monkeypatch: pyt
     assert ["nothing to do" in text for text in done] == [False, True]
     with raises_kind(PORT_NOT_SERVED, port="80"):
         init._is_member_already(session, vip, ports("80"))
-    status["problems"] = [{"text": "this server is out of the cluster", "next_step": "-", "explains_all": True}]
-    with raises_kind(SERVER_WAS_REMOVED, cause="this server is out of the cluster"):
+    status["problems"] = [{"text": "this node is out of the cluster", "next_step": "-", "explains_all": True}]
+    with raises_kind(SERVER_WAS_REMOVED, cause="this node is out of the cluster"):
         init._is_member_already(session, vip)
     status["problems"] = []
     assert init._is_member_already(session, vip, ports("443"))
@@ -310,7 +310,7 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
     monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
     with pytest.raises(Refused):
         configuration.apply(Session.from_environment())
-    assert said[0].startswith("waiting for the servers to agree (")
+    assert said[0].startswith("waiting for the nodes to agree (")
 
 
 def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,11 +369,11 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
     monkeypatch.setattr(network, "is_behind_router", lambda _: False)
-    problem = {"text": "the two servers have no tiebreaker", "next_step": "Choose a store", "order": "third-vote"}
+    problem = {"text": "the two nodes have no tiebreaker", "next_step": "Choose a store", "order": "third-vote"}
     session = MagicMock(follow=Session(Path()).follow)
     session.client().status().data = {"phase": "serving", "problems": [problem]}
     init.join(session, "192.0.2.11", "token")
-    assert "the two servers have no tiebreaker. Choose a store" in capsys.readouterr().err
+    assert "the two nodes have no tiebreaker. Choose a store" in capsys.readouterr().err
 
 
 def test_a_revision_that_waits_for_a_majority_says_so(

@@ -90,20 +90,20 @@ def replica(role: str, newer: str | None, *, in_sync: bool = False) -> dict[str,
 @pytest.mark.parametrize(
     ("status", "where"),
     [
-        (replica("secondary", "neither", in_sync=True), "the other server"),
-        (replica("waiting", "neither"), "the server that ran it last"),
-        (replica("waiting", None) | {"generation": "0"}, "the server that ran it last"),
-        ({"role": "stopped", "in_sync": False}, "the server that ran it last"),
-        (replica("primary", None) | {"split": True}, "the server that ran it last"),
+        (replica("secondary", "neither", in_sync=True), "the other node"),
+        (replica("waiting", "neither"), "the node that ran it last"),
+        (replica("waiting", None) | {"generation": "0"}, "the node that ran it last"),
+        ({"role": "stopped", "in_sync": False}, "the node that ran it last"),
+        (replica("primary", None) | {"split": True}, "the node that ran it last"),
         (
             replica("waiting", "peer") | {"generation": "0", "peer": {"generation": "7-a"}},
-            "the server that ran it last",
+            "the node that ran it last",
         ),
-        (replica("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the server that ran it last"),
-        (replica("primary", None), "this server"),
-        (replica("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other server"),
-        (replica("waiting", "this"), "this server"),
-        (replica("waiting", "peer"), "the other server"),
+        (replica("waiting", "this") | {"peer": {"connected": True, "generation": "0"}}, "the node that ran it last"),
+        (replica("primary", None), "this node"),
+        (replica("waiting", "neither") | {"node": 1, "history": [{"node": 2}]}, "the other node"),
+        (replica("waiting", "this"), "this node"),
+        (replica("waiting", "peer"), "the other node"),
     ],
 )
 def test_who_removes_a_database_reads_on_which_server_it_goes_on(status: dict[str, Any], where: str) -> None:
@@ -131,7 +131,7 @@ def test_a_removal_asks_at_a_terminal_and_says_how_to_start_the_application(
     assert (tmp_path / "modules/web").exists() != goes_on
     if goes_on:
         said = capsys.readouterr().out
-        assert "is stopped on all servers" in said
+        assert "is stopped on all nodes" in said
         assert said.endswith(": systemctl start nginx\n")
 
 
@@ -140,12 +140,12 @@ def test_a_database_is_not_removed_where_nobody_knows_whether_its_replica_is_the
         advice_after_removal(DATABASE, replica("waiting", None))
 
 
-@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the server that ran it before")])
+@pytest.mark.parametrize(("first_on", "where"), [("node1", "node1"), ("", "the node that ran it before")])
 def test_after_a_mirror_that_never_began_only_one_server_has_the_data(first_on: str, where: str) -> None:
     new = {"generation": "0", "image_bytes": 1 << 30, "directory": "/srv/db"}
     status = replica("waiting", "neither") | new | {"peer": {"connected": True, "generation": "0"}}
     said = advice_after_removal(DATABASE | {"first_on": first_on}, status)
-    assert f"run this on {where}, as the other server never got a copy" in said
+    assert f"run this on {where}, as the other node never got a copy" in said
     assert "image" not in said
 
 
@@ -209,7 +209,7 @@ def test_a_full_disk_on_another_server_leaves_no_new_module(server, tmp_path):
     ],
 )
 def test_a_removal_judges_the_replicas_after_the_stop(server, monkeypatch, capsys, tmp_path, was, newer, where):
-    server.client().module().node = "this server"
+    server.client().module().node = "this node"
     replicas = replica(was, "neither", in_sync=True), replica("waiting", newer)
     monkeypatch.setattr(
         "farmd.operations.module_remove._my_replica", lambda client, _: replicas[client.order_module.called]
@@ -218,7 +218,7 @@ def test_a_removal_judges_the_replicas_after_the_stop(server, monkeypatch, capsy
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
     assert server.change.called == bool(where)
     if where:
-        assert f"run this on {where} server" in capsys.readouterr().out
+        assert f"run this on {where} node" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("has_it", ["node1", "node2", ""])

@@ -449,7 +449,7 @@ def test_without_an_engine_the_modules_and_mirrors_are_shown(
     module |= {"checks": [], "waits_for": "", "trouble": ""}
     mirror = {"name": "data", "node": 1, "role": "primary", "directory": "/srv", "why": "in sync", "image_bytes": 0}
     mirror["exclude"] = []
-    gone = DaemonUnreachable("the membership engine", "it does not run on this server", "Try again")
+    gone = DaemonUnreachable("the membership engine", "it does not run on this node", "Try again")
     monkeypatch.setattr(Client, "status", MagicMock(side_effect=gone))
     monkeypatch.setattr(Client, "modules", lambda _: Answer({"modules": [module]}, "node1", NOW, (), {}))
     monkeypatch.setattr(Client, "mirrors", lambda _: Answer({"mirrors": [mirror]}, "node1", NOW, (), {}))

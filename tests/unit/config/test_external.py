@@ -59,7 +59,7 @@ def test_other_deliveries_have_filter_and_vips_and_health_urls_on_request() -> N
 def test_a_vip_may_be_a_nodes_own_address_only_where_nothing_filters() -> None:
     own = EXTERNAL.replace("10.77.0.100", "10.77.0.11")
     assert parse(own).vips == (ip_address("10.77.0.11"),)
-    assert "is an address of member" in problems(own.replace('delivery = "external"\n', ""))[0]
+    assert "is an address of node" in problems(own.replace('delivery = "external"\n', ""))[0]
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,7 @@ CASES = [
     ("[node]", 'delivery = "directed"\nvirtual_mac = "02:00:00:00:00:01"',
      '4:1: delivery "directed" has no virtual MAC. Remove it: VIPs resolve to the nodes\' own addresses.'),
     ("[node]", 'virtual_mac = "ff:ff:ff:ff:ff:ff"',
-     '3:15: "virtual_mac" in [farm] is ff:ff:ff:ff:ff:ff, which no farm can have. '
+     '3:15: "virtual_mac" in [farm] is ff:ff:ff:ff:ff:ff, which no cluster can have. '
      'Write one such as "02:fa:00:00:00:01".'),
     ("[node]", 'virtual_mac = "02:00"', '3:15: "virtual_mac" in [farm] is "02:00", not a MAC address. '
      'Write six bytes such as "02:fa:00:00:00:01".'),
@@ -92,28 +92,28 @@ CASES = [
      "letters, digits, dots, hyphens and underscores, a letter or digit first."),
     ("[[vip]]", "[vip]", '12:2: "vip" is a single table. Write [[vip]] on a line, once for each.'),
     # Meaning
-    ("[node]", '[node]\nname = "node3"', '4:8: there is no member "node3". The members are node1, node2. '
- "To rename a server, edit [node] and [[member]] on that server."),
-    ('"node2"', '"node1"', '9:8: two members are named "node1". Give each member a name of its own.'),
+    ("[node]", '[node]\nname = "node3"', '4:8: there is no node "node3". The nodes are node1, node2. '
+ "To rename a node, edit [node] and [[member]] on that node."),
+    ('"node2"', '"node1"', '9:8: two nodes are named "node1". Give each node a name of its own.'),
     ("number = 1", "number = 0", '10:10: 0 is already the number of "node1". Choose a free one, such as 1.'),
     ('"10.77.0.12"', '"10.77.0.11"',
-     '11:14: 10.77.0.11 is already an address of "node1". Give each member its own addresses.'),
+     '11:14: 10.77.0.11 is already an address of "node1". Give each node its own addresses.'),
     ('"10.77.0.12"', '"fd77::12"', '11:14: fd77::12 is IPv6, but "node1" has IPv4 in this place. '
-     "List the addresses of every member in the same order of networks."),
+     "List the addresses of every node in the same order of networks."),
     ("[node]", '[node]\ninterfaces = ["a", "a"]', '4:20: interface "a" is listed twice. Remove one of the two.'),
-    ("[node]", 'voters = ["node1", "nod2"]', '3:20: there is no member "nod2". Did you mean "node2"?'),
+    ("[node]", 'voters = ["node1", "nod2"]', '3:20: there is no node "nod2". Did you mean "node2"?'),
     ("[node]", 'voters = ["node1", "node1"]', '3:20: "node1" is listed twice. Remove one of the two.'),
     ('address = "10.77.0.100"\n', 'address = "10.77.0.100"\n[[vip]]\naddress = "10.77.0.100"\n',
      "15:11: VIP 10.77.0.100 is listed twice. Remove one of the two."),
     ('address = "10.77.0.100"\n', 'address = "10.77.0.100"\n[[vip]]\naddress = "10.77.0.12"\n',
-     '15:11: VIP 10.77.0.12 is an address of member "node2". A VIP is an address that no host has by itself.'),
+     '15:11: VIP 10.77.0.12 is an address of node "node2". A VIP is an address that no host has by itself.'),
     ('address = "10.77.0.100"\n', 'address = "10.77.0.100"\n[[vip]]\naddress = "fe80::9"\n',
      "15:11: VIP fe80::9 is link-local. Take an address that clients can route to."),
     ("[node]", 'gateway = "10.77.0.11"',
-     '3:11: the gateway is member "node1". Name the router that clients\' packets come through.'),
+     '3:11: the gateway is node "node1". Name the router that clients\' packets come through.'),
     ("[node]", 'gateway = "10.77.0.100"',
      "13:11: VIP 10.77.0.100 is the gateway's address. Take an address that no host has."),
-    ("node1 = 50", "node5 = 50", '16:13: there is no member "node5". Did you mean "node2"?'),
+    ("node1 = 50", "node5 = 50", '16:13: there is no node "node5". Did you mean "node2"?'),
     ("node1 = 50", "node1 = 0, node2 = 0",
      '16:1: every weight in group "heavy" is 0. Give at least one node a weight above 0.'),
     ('"dns"', '"web"', '23:8: two rules are named "web". Give each rule a name of its own.'),
@@ -151,7 +151,7 @@ def test_one_error_gives_one_problem(old: str, new: str, expected: str) -> None:
 
 def test_a_host_that_is_no_member() -> None:
     expected = (
-        'this host is named "elsewhere", but no member has that name. Add name = "..." to [node]: one of node1, node2.'
+        'this host is named "elsewhere", but no node has that name. Add name = "..." to [node]: one of node1, node2.'
     )
 
     assert problems(GOOD, host="elsewhere") == [f"3:2: {expected}"]
@@ -172,10 +172,10 @@ def test_a_witness_has_no_weight_and_no_interfaces_and_must_vote() -> None:
 
 
 def test_somebody_must_serve() -> None:
-    assert problems(members(0, 1))[0].startswith("6:8: every member is a witness")
+    assert problems(members(0, 1))[0].startswith("6:8: every node is a witness")
     weightless = problems(SMALL + "weight = 0\n")
     assert weightless == [
-        "8:10: every member's weight is 0, so nobody would serve. Give at least one node a weight above 0."
+        "8:10: every node's weight is 0, so nobody would serve. Give at least one node a weight above 0."
     ]
 
 

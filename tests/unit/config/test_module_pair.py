@@ -236,7 +236,7 @@ def test_an_error_in_its_file_is_named(wrong: str, said: str) -> None:
 
 
 def test_what_is_wrong_in_this_farm_is_said_of_the_module() -> None:
-    assert '/m/db1/module.toml:0: "node7" is not a node of this farm' in problems(PAIR.replace("node2", "node7"))
+    assert '/m/db1/module.toml:0: "node7" is not a node of this cluster' in problems(PAIR.replace("node2", "node7"))
     said = problems(PAIR, PAIR.replace("/srv/db", "/srv"))
     assert "the mirror of module db1 uses port 7800 already. Write mirror_port = 7801," in said
     assert "/srv holds /srv/db of module db1" in said

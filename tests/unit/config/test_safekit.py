@@ -172,7 +172,7 @@ def test_an_error_in_a_mirror_has_its_place(old: str, new: str, line: int, cause
         ('<farm><lan name="default"/></farm>', "<frm/>", 7, "cannot have <frm>"),
         ('maxloop="5"', 'maxlop="5"', 6, 'no attribute "maxlop"'),
         ('maxloop="5"', 'maxloop="x"', 6, "is not a number from 0 to 1000"),
-        ('maxloop="5"', 'automatic_reboot="on"', 6, "farmd never reboots a server"),
+        ('maxloop="5"', 'automatic_reboot="on"', 6, "farmd never reboots a node"),
         ('mode="farm"', 'mode="mirror"', 6, "nothing says which directories"),
         ('mode="farm"', 'mode="frm"', 6, 'mode="frm"'),
         ('port="53"', 'port="0"', 15, "is not a number from 1 to 65535"),

@@ -47,7 +47,7 @@ async def test_a_package_is_explained_gets_its_macros_and_is_added(site: Site, t
     said = unescape(words(page))
     assert (status, "conf/userconfig.xml:10:49: the macro VIP is empty" in said) == (200, True), said
     assert "Give it a value: VIP=..." in said
-    assert "<farm> not needed: the farm's own heartbeats" in said
+    assert "<farm> not needed: the cluster's own heartbeats" in said
     assert "Add it on all nodes" not in said
 
     form = dict(re.findall(r'name="([^"]+)"[^>]*? value="([^"]*)"', page))

@@ -34,4 +34,4 @@ async def test_a_drain_says_that_a_full_disk_may_not_keep_it(monkeypatch: pytest
     backend, _ = backend_of(farms.report(farms.view()), AsyncMock())
     text = (await backend.drain("node2", force=True, reason=None))["text"]
     assert text.startswith("node2 takes no new clients")
-    assert ("a restart of all servers may undo this command" in text) == (free_blocks == 0)
+    assert ("a restart of all nodes may undo this command" in text) == (free_blocks == 0)

@@ -248,7 +248,7 @@ def test_a_reload_takes_no_interface_that_this_server_lacks(path: Path) -> None:
     path.write_text(text)
     line = text[: text.index('"eth99"')].count("\n") + 1
 
-    with pytest.raises(ConfigError, match=rf'farm.toml:{line}:\d+: this server has no interface "eth99"\. There are:'):
+    with pytest.raises(ConfigError, match=rf'farm.toml:{line}:\d+: this node has no interface "eth99"\. There are:'):
         farm.check(KeyedConfig.load(path), {0: 0})
 
     farm._config = KeyedConfig.load(path).config
@@ -261,7 +261,7 @@ def test_a_reload_takes_neither_the_name_of_another_server_nor_a_new_engine_unde
     known, text = KeyedConfig.load(path), path.read_text()
     farm = reloader_of(known)
     path.write_text(text.replace('name = "node1"', 'name = "node2"', 1))
-    with pytest.raises(ConfigError, match=r"farm.toml:\d+:\d+: this server is node1, and has no address of node2"):
+    with pytest.raises(ConfigError, match=r"farm.toml:\d+:\d+: this node is node1, and has no address of node2"):
         farm.check(KeyedConfig.load(path), {0: 0})
 
     path.write_text(text)
@@ -355,7 +355,7 @@ def test_a_restart_throws_out_nobody_by_an_edit_that_was_not_applied(
     newest, _, told = load_at_start(path, as_ordered=False)
 
     assert (newest.id, path.with_name(folder.EDITED).read_text()) == (before.id, edited)
-    assert f"would put {names} out of the farm" in told
+    assert f"would put {names} out of the cluster" in told
     path.write_text(edited)
     ConfigStore(before.config.state_dir).keep(KeyedConfig.load(path))
     assert len(load_at_start(path, as_ordered=False)[0].config.members) == 3 - len(numbers), (

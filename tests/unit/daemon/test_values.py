@@ -117,9 +117,9 @@ def test_a_node_with_another_configuration_than_the_one_in_force_says_so_first()
     others = tuple(replace(peer, config_ids=(ConfigId(1),)) for peer in report.peers[1:])
     assert problems(replace(report, peers=(report.peers[0], *others)))[0] == (
         "error: node1 has a different configuration than the one in force: it takes no new clients. "
-        "After `farmctl apply` the servers exchange the files by themselves, so first wait a minute. "
-        "Unless this server was removed, copy farm.toml and the key from node2, node3, "
-        "but keep this server's own [node] table. Then run `farmctl node reload`"
+        "After `farmctl apply` the nodes exchange the files by themselves, so first wait a minute. "
+        "Unless this node was removed, copy farm.toml and the key from node2, node3, "
+        "but keep this node's own [node] table. Then run `farmctl node reload`"
     )
 
 
@@ -145,8 +145,8 @@ def test_a_node_that_waits_for_a_port_advises_no_second_apply() -> None:
 def test_a_node_whose_new_port_has_passed_names_the_nodes_that_still_try_it(is_applied: bool) -> None:
     report = with_files(farms.report(farms.view()), ConfigId(2), farms.FILE, farms.FILE)
     assert first_with_new_port(report, is_applied=is_applied) == (
-        "farm.toml or the hash key of node1 is not in force: not all servers answer each other on UDP port 4900. "
-        "All servers have answered node1 on that port. See `farmctl status` on node2 and node3: it says what is missing"
+        "farm.toml or the hash key of node1 is not in force: not all nodes answer each other on UDP port 4900. "
+        "All nodes have answered node1 on that port. See `farmctl status` on node2 and node3: it says what is missing"
     )
 
 
@@ -161,7 +161,7 @@ def test_a_new_farm_toml_that_is_not_everywhere_is_told_on_every_node() -> None:
         "warning: farm.toml or the hash key of node2 is not in force: other nodes have a different one. "
         "Run `farmctl apply` on node2; it copies farm.toml and the key to node1, node3. "
         "If you have done that, see `farmctl status` on those. "
-        "To take the edit back instead, correct the file and run `farmctl node reload` on each server that has read it"
+        "To take the edit back instead, correct the file and run `farmctl node reload` on each node that has read it"
     ]
 
 
@@ -193,7 +193,7 @@ def test_status_says_what_the_next_failure_costs_when_one_of_three_voters_has_le
     report = farms.report(farms.view())
     report = replace(report, peers=(*report.peers[:2], replace(report.peers[2], state=MemberState.LEFT)))
     found = farm_status(farms.config(), report, NOW_NS, LocalFacts(()))["problems"]
-    text = "the farm lacks the vote of node3: if one more voter fails, all servers stop serving"
+    text = "the cluster lacks the vote of node3: if one more voter fails, all nodes stop serving"
     assert [one["severity"] for one in found if one["text"] == text] == ["warning"]
 
 
@@ -215,14 +215,14 @@ def test_a_larger_farm_with_two_voters_is_told_to_name_a_third() -> None:
 
 
 @pytest.mark.parametrize(
-    ("servers", "step"), [(1, ""), (2, "`farmctl cluster tiebreaker`"), (3, "at least three servers")]
+    ("servers", "step"), [(1, ""), (2, "`farmctl cluster tiebreaker`"), (3, "at least three nodes")]
 )
 def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str) -> None:
     config = replace(farms.config(), members=farms.config().members[:servers], voters=frozenset(farms.NODES[:1]))
     report = farms.report(farms.view())
     found = farm_status(config, replace(report, peers=report.peers[:servers]), NOW_NS, LocalFacts(()))["problems"]
     said = [(one["text"], step in one["next_step"]) for one in found if one.get("order") == "voters"]
-    assert said == [("node1 is the only voter: if it fails, all servers stop serving", True)] * (servers > 1)
+    assert said == [("node1 is the only voter: if it fails, all nodes stop serving", True)] * (servers > 1)
 
 
 @pytest.mark.parametrize(
@@ -232,7 +232,7 @@ def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str
         (3, (2,), ""),
         (3, (0, 1), "voters:  from node1 and node2, as the remaining voters are not a majority"),
         (3, (1, 2), "voters:  from node2, as the remaining voters are not a majority"),
-        (2, (0, 1), "third-vote: , as the two servers have no tiebreaker"),
+        (2, (0, 1), "third-vote: , as the two nodes have no tiebreaker"),
     ],
 )
 def test_a_mirror_module_says_why_it_would_not_fail_over(servers: int, voters: tuple[int, ...], said: str) -> None:
@@ -263,7 +263,7 @@ def test_a_farm_that_never_was_names_the_servers_that_it_needs_once() -> None:
     report = farms.report(None)
     silent = replace(report.peers[2], config_ids=())
     (text, *_) = problems(replace(report, founded=False, peers=(*report.peers[:2], silent)))
-    assert text.startswith("error: a new farm serves as soon as all its servers have started; not heard yet: node3")
+    assert text.startswith("error: a new cluster serves as soon as all its nodes have started; not heard yet: node3")
 
 
 def test_status_names_a_lost_lease_and_missing_peers() -> None:
@@ -358,7 +358,7 @@ def test_status_says_when_exclusion_cannot_be_promised() -> None:
 
     status = farm_status(config, farms.report(farms.view(), exclusive=False), NOW_NS, LocalFacts(()))
 
-    assert any("the other server serves, too" in problem["text"] for problem in status["problems"])
+    assert any("the other node serves, too" in problem["text"] for problem in status["problems"])
 
 
 def test_two_servers_are_told_what_happens_when_one_fails() -> None:
@@ -367,7 +367,7 @@ def test_two_servers_are_told_what_happens_when_one_fails() -> None:
     def texts(config: FarmConfig) -> str:
         return str(farm_status(config, farms.report(farms.view()), NOW_NS, LocalFacts(()))["problems"])
 
-    assert "the other server stops serving, too" in texts(two)
+    assert "the other stops serving, too" in texts(two)
     assert '`gateway` and `profile = "available"`' in texts(two)
     assert "stops serving" not in texts(replace(two, tiebreaker="file:/shared"))
     assert "stops serving" not in texts(farms.config())
@@ -567,10 +567,10 @@ def test_a_check_that_only_warns_is_a_problem_while_clients_are_served() -> None
 
 def test_a_module_that_waits_names_the_order_that_helps_and_its_only_server_is_missed() -> None:
     shop = module("shop", wanted=True)
-    shop["waits_for"] = "it does not start until you say which server has the right files"
+    shop["waits_for"] = "it does not start until you say which node has the right files"
     shop["way_out"] = "Run `farmctl node promote shop` there"
     (found,) = module_problems([shop])
-    assert found["text"].endswith(": it does not start until you say which server has the right files")
+    assert found["text"].endswith(": it does not start until you say which node has the right files")
     assert found["next_step"] == "Run `farmctl node promote shop` there"
     (found,) = module_problems([{**shop, "way_out": "", "fails": True}])
     assert found["next_step"].startswith("Fix that, then")  # Else people would wait for ever.

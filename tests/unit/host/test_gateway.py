@@ -227,9 +227,9 @@ def test_status_names_a_gateway_while_it_does_not_answer(wire: Wire) -> None:
     silent = "the gateway 10.1.0.245 does not answer on eth0"
     engine.report.return_value = well
     assert shown_after(1) == []
-    assert shown_after(2) == [f"warning: {silent}: if the other server fails, node1 stops serving, too"]
+    assert shown_after(2) == [f"warning: {silent}: if the other node fails, node1 stops serving, too"]
     engine.report.return_value = dark
-    assert shown_after(1) == [f"error: node1 does not go on without the other server, because {silent}"]
+    assert shown_after(1) == [f"error: node1 does not go on without the other node, because {silent}"]
     router.ip(f"address add {TYPO}/24 dev eth0")
     try:
         assert shown_after(2) == []

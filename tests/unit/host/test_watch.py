@@ -39,7 +39,7 @@ def test_the_picture_is_that_of_ip() -> None:
 def test_who_has_another_members_address_is_told_its_name() -> None:
     here, nowhere = ip_address("127.0.0.1"), ip_address("192.0.2.1")
     picture = watch.poll(["lo"], [], [nowhere], {here: "node3"})
-    assert picture.isolation == "this server has no address 192.0.2.1, but has an address of node3"
+    assert picture.isolation == "this node has no address 192.0.2.1, but has an address of node3"
     assert 'name = "node3"' in picture.remedy
 
 

@@ -133,7 +133,7 @@ async def test_a_restart_of_farmd_leaves_the_standby_alone_and_a_stop_ends_it(tm
     await end(await node.start_farmd())
     node.ran.clear()
     supervisor = await node.start_farmd()
-    assert (node.ran, supervisor.state) == ([], "SECOND (Ready)")
+    assert (node.ran, supervisor.state) == ([], "STANDBY (Ready)")
     supervisor.command("stop")
     await end(supervisor)
     assert node.ran == ["stop_second SECOND STOP stop", "stop_second force SECOND STOP stop"]

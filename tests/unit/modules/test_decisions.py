@@ -84,7 +84,7 @@ def test_an_error_has_its_place_and_cause(text: str, place: str, cause: str) -> 
 
 
 def test_only_a_module_with_two_nodes_has_a_remote_one() -> None:
-    with pytest.raises(RuleError, match="one of two servers"):
+    with pytest.raises(RuleError, match="one of two nodes"):
         parse_rules("x: if (remote.tcp.a == down) then stop();", has_peer=False)
 
 
@@ -123,7 +123,7 @@ def test_a_rule_of_the_module_replaces_the_default_one_of_its_name() -> None:
 
 def test_the_strongest_action_counts_and_its_cause_is_told() -> None:
     rules = failover_rules(module(TCP, ADDRESS, PING, LINK))
-    seen = {"ip.vip": "this server does not have 192.0.2.1"}
+    seen = {"ip.vip": "this node does not have 192.0.2.1"}
     due = decide(rules, {"tcp.web": DOWN, "ip.vip": DOWN, "ping.gw": UP, "intf.eth0": INIT}, seen)
 
     assert (due.action, due.cause) == (ModuleAction.STOPSTART, seen["ip.vip"])

@@ -80,7 +80,7 @@ def test_a_blink_of_the_network_restarts_nothing_and_a_lost_node_stops() -> None
 
     assert owner.poll(PATIENCE_S, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
     assert not owner.poll(PATIENCE_S + 0.1, OwnerSeen(NodeId(0), True, has_lease=False), NAMES)
-    assert owner.why == "this node hears no majority of the farm"
+    assert owner.why == "this node hears no majority of the cluster"
 
 
 def test_the_successor_of_a_lost_node_waits_until_the_job_is_frozen_there() -> None:

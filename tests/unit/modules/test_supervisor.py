@@ -499,7 +499,7 @@ def test_a_standby_says_once_what_it_has_become(make, tmp_path: Path) -> None:
         others.standing.return_value = standing
         supervisor.note_others(can=supervisor.machine.others_can)
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
-    assert told == ["is SECOND (Transient)", "is SECOND (Ready)", "is SECOND (Ready)"]
+    assert told == ["is STANDBY (Transient)", "is STANDBY (Ready)", "is STANDBY (Ready)"]
 
 
 async def test_the_fence_asks_again_if_systemd_has_failed(make, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -392,12 +392,12 @@ async def test_a_voter_says_that_its_trial_writes_fail_and_still_tries_to_vote(
             assert not watching.done()
         assert await asyncio.to_thread(store.swap, NAME, StoredValue(), b"one") is not None
         # Counted before the repair: a write that meets it fails for another reason, which is logged too.
-        assert capsys.readouterr().err.count("this server cannot vote") == 1
+        assert capsys.readouterr().err.count("this node cannot vote") == 1
         probe.rmdir()
         while await voters.failure_of(node, 5):
             assert not watching.done()
         watching.cancel()
-    assert capsys.readouterr().err.endswith("this server can vote again\n")
+    assert capsys.readouterr().err.endswith("this node can vote again\n")
 
 
 def test_a_disk_without_room_for_the_trial_write_can_vote(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

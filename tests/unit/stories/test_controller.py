@@ -209,7 +209,7 @@ def test_a_story_goes_on_after_the_reboot_that_it_is_about(node):
     node.step(
         100,
         event(1, 0, "member.drained", member=0),
-        event(2, 90, "module.hands_over", module="web", cause="its server is drained"),
+        event(2, 90, "module.hands_over", module="web", cause="its node is drained"),
         event(3, 95, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
     )
     node.run_and_end()

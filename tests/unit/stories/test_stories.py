@@ -239,7 +239,7 @@ def test_an_application_that_died_on_all_nodes_was_served_by_none_of_them() -> N
 
 
 def test_a_database_that_leaves_a_full_disk_says_so() -> None:
-    full = "its server's disk has no room left"
+    full = "its node's disk has no room left"
     leaves = event(1, 0, "module.hands_over", f"db goes to node1: {full}", module="db", cause=full)
     book, moments = hear("node2", [leaves, event(2, 90, "module.share", "gives", module="db", serves=False, cause="x")])
     assert compose(book.drafts[0], moments).text == (f"db on node2 was handed over to its other node, because {full}.")
@@ -252,7 +252,7 @@ def test_a_database_that_systemd_stops_with_its_server_has_not_failed() -> None:
         event(1, 0, "module.restart", module="web", cause=ended),
         event(2, 1, "module.share", module="web", cause=ended, serves=False),
         event(3, 50, "member.drained", member=0),
-        event(4, 60, "module.hands_over", module="web", cause="its server is drained"),
+        event(4, 60, "module.hands_over", module="web", cause="its node is drained"),
     ]
     book, moments = hear("node1", shutdown)
     moments += moments_of("node1", [event(5, 9000, "server.started")], NAMES)
@@ -389,7 +389,7 @@ def test_a_takeover_that_was_refused_is_none() -> None:
     story = compose(book.drafts[0], [*starts, *moments])
     assert story.text == "node2 could not take shopdb over, because its replica is stale."
     forced = moments_of("node2", [event(14, 9000, "module.prim_requested", module="shopdb", accept="stale")], NAMES)
-    assert "writes of the other server may be missing" in compose(book.drafts[0], [*moments, *forced]).text
+    assert "writes of the other node may be missing" in compose(book.drafts[0], [*moments, *forced]).text
     assert story.needs_help
     follows = moments_of("node2", [event(14, 1900, "mirror.secondary", mirror="shopdb")], NAMES)
     assert not compose(book.drafts[0], [*moments, *follows]).needs_help
@@ -657,7 +657,9 @@ def test_failures_that_follow_each_other_within_seconds_are_all_in_the_story() -
 def test_a_handover_that_the_other_node_asks_for_is_no_command_and_counts_from_the_failure() -> None:
     own = [
         event(1, 540, "engine.lost"),
-        event(2, 3300, "module.swap_requested", module="web", by="farmd on node2", cause="node1 was not in the farm"),
+        event(
+            2, 3300, "module.swap_requested", module="web", by="farmd on node2", cause="node1 was not in the cluster"
+        ),
         event(3, 3350, "module.share", module="web", cause="the module is PRIM (Transient)", serves=False),
     ]
     book, moments = hear("node1", own)
@@ -670,7 +672,7 @@ def test_a_handover_that_the_other_node_asks_for_is_no_command_and_counts_from_t
     text = compose(draft, sorted([*moments, *failure, *serves], key=lambda one: one.at_ms)).text
     assert text == f"{handed} the membership engine of node1 ended. Clients waited 3.7 s."
     text = compose(draft, [*moments, *serves]).text
-    assert text == f"{handed} node1 was not in the farm. Clients waited at least 0.93 s."
+    assert text == f"{handed} node1 was not in the cluster. Clients waited at least 0.93 s."
 
 
 def test_an_event_that_farmd_hears_late_has_its_own_time_in_a_story() -> None:
@@ -700,7 +702,7 @@ def test_a_module_has_not_moved_before_it_serves() -> None:
 
 def test_a_lost_nodes_story_tells_of_no_takeover_while_its_database_waits() -> None:
     book, moments = hear("node2", [*lost(0, cut=1), event(20, 1100, "module.takes_over", module="db")])
-    assert "Another server began to take db over" in compose(book.drafts[0], moments, ["db"]).text
+    assert "Another node began to take db over" in compose(book.drafts[0], moments, ["db"]).text
     moments += moments_of("node2", [event(21, 1200, "module.refused", module="db")], NAMES)
     assert "nobody served db afterwards" in compose(book.drafts[0], moments, ["db"]).text
 

@@ -31,7 +31,7 @@ def read_key_file(path: Path) -> KeyRing:
             raw = file.read(_LARGEST)
     except FileNotFoundError as error:
         step = (
-            f"Copy it from another server of the farm. Only for a new farm, make one with "
+            f"Copy it from another node of the cluster. Only for a new cluster, make one with "
             f"`farmctl cluster keygen {path}`"
         )
         raise ConfigError.of_file(path, "there is no such file", step) from error

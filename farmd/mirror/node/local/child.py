@@ -168,7 +168,7 @@ class SpareChild:
                 await child.end()  # The kernel or a person has killed it.
             return await ChildProcess.start(*self._inherited)
         except (OSError, RuntimeError) as error:
-            step = "See whether this server lacks memory, processes or descriptors"
+            step = "See whether this node lacks memory, processes or descriptors"
             raise DATA_PATH_NOT_STARTED.error(process=_NAME, cause=reason(error), remedy=step) from error
         finally:
             self.prepare()

@@ -44,9 +44,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
             if not running and jobs == before:  # A listing may fall between the end of a job and the start of the next.
                 return
             if running - logged:
-                _log.info(
-                    "the server shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - logged))
-                )
+                _log.info("the node shuts down: this mirror waits for %s to stop", ", ".join(sorted(running - logged)))
             before, logged = jobs, logged | running
             await asyncio.sleep(_POLL_S)
 

@@ -110,13 +110,13 @@ class LastVerify:
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which replica is right: save both versions of these files outside the mirror. "
-            "`verify --repair` and `resync` overwrite the secondary's versions"
+            "`verify --repair` and `resync` overwrite the standby's versions"
         )
         if self.differences:
             step += (
-                ". Until the replicas are equal, `promote` on the secondary needs --accept stale; `switchover` does not"
+                ". Until the replicas are equal, `promote` on the standby needs --accept stale; `switchover` does not"
             )
-            step += ". If the secondary is lost or takes over meanwhile, no resync begins by itself"
+            step += ". If the standby is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
             found += f"; the disk of node {node} could not read some files"
             step = (

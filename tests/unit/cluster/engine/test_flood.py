@@ -159,7 +159,7 @@ def test_what_peers_kept_while_a_cable_was_out_is_no_flood(tmp_path: Path, stran
 
 def test_copies_that_do_not_end_are_a_flood(tmp_path: Path) -> None:
     (warning,) = asyncio.run(warnings_after(tmp_path, copies=6000))
-    assert "floods this server from the address 127.0.0.2" in warning.text
+    assert "floods this node from the address 127.0.0.2" in warning.text
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

@@ -39,7 +39,7 @@ def test_a_key_file_that_others_can_read_is_closed_and_used(tmp_path: Path) -> N
 
 
 def test_a_lost_key_file_is_first_of_all_to_be_copied(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=r"Copy it from another server.*Only for a new farm.*keygen"):
+    with pytest.raises(ConfigError, match=r"Copy it from another node.*Only for a new cluster.*keygen"):
         read_key_file(tmp_path / "farm.key")
 
 

@@ -147,7 +147,7 @@ def test_whoever_forges_a_members_number_makes_nobody_break_a_good_file() -> Non
     datagram = channel(A, 22).seal(Fetch())[0]
     receiver._refuse(SimpleNamespace(), ("192.0.2.12", 4804), datagram, Dropped(DropReason.MISNUMBERED))  # type: ignore[arg-type]
     (warning,) = map(str, receiver.warnings())
-    assert "node2 (192.0.2.12), or somebody with its address, sends as member number 0, which is node1" in warning
+    assert "node2 (192.0.2.12), or somebody with its address, sends as node number 0, which is node1" in warning
     assert "If this persists, compare" in warning
 
 

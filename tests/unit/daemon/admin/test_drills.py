@@ -123,7 +123,7 @@ def test_a_drill_without_an_answer_moves_the_module_back_and_ends_early_only_if_
     cluster.timed |= {"running": True, "trouble": "silence"}
     cluster.serving = serving
     text = failure(cluster, tmp_path)
-    assert f"{said}. The drill has moved it back to node1. Now node1 is PRIM" in text
+    assert f"{said}. The drill has moved it back to node1. Now node1 is PRIMARY" in text
     assert "switchover" not in text
 
 

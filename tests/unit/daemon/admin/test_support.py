@@ -73,7 +73,7 @@ async def test_a_slow_server_tells_what_it_can_in_time(tmp_path: Path, monkeypat
     found = texts(b64decode(made["data"]["file"]))
     assert found["node1/1"] == "quick\n"
     assert "did not end within" in found["node1/2"]
-    assert found["node1/3"] == "echo was not run: this server was too slow\n"
+    assert found["node1/3"] == "echo was not run: this node was too slow\n"
 
 
 async def test_the_console_gives_it_to_administrators_only(tmp_path: Path) -> None:

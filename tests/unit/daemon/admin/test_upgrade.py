@@ -83,7 +83,7 @@ async def test_who_ordered_an_upgrade_at_the_console_is_told_how_it_ended(
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *event: told.append(event))
     progress = tmp_path / "upgrade" / "progress"
     progress.parent.mkdir()
-    progress.write_text("node1 runs 7.1\nall servers run the new version\n")
+    progress.write_text("node1 runs 7.1\nall nodes run the new version\n")
 
     for number, said in enumerate(("", "node1: gets the package\n", "farmctl: the upgrade of node1: it went back\n")):
         await part.poll()

@@ -54,12 +54,12 @@ def unfit() -> EngineReport:
 @pytest.mark.parametrize(
     ("report", "why"),
     [
-        (farms.report(None), "node1 is not in the farm's view"),
-        (farms.report(farms.view(frozenset({NodeId(1), NodeId(2)}))), "node1 is not in the farm's view"),
+        (farms.report(None), "node1 is not in the cluster's view"),
+        (farms.report(farms.view(frozenset({NodeId(1), NodeId(2)}))), "node1 is not in the cluster's view"),
         (farms.report(farms.view(drained=frozenset({ME}))), "node1 is drained"),
         (farms.report(farms.view(), deadline_ns=NOW_NS), "node1 has no lease: it hears no majority of the voters"),
         (farms.report(farms.view(), deadline_ns=0), "node1 has no lease: it hears no majority of the voters"),
-        (replace(farms.report(farms.view()), phase="leaving"), "node1 is leaving the farm"),
+        (replace(farms.report(farms.view()), phase="leaving"), "node1 is leaving the cluster"),
         (unfit(), "clients cannot reach node1"),
         (
             replace(farms.report(farms.view()), bitmaps=(Bitmaps(own=1), CLOSED)),

@@ -294,7 +294,7 @@ async def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> No
     cluster.away = set()
     await cluster.catch_up()
 
-    assert cluster.keepers["node2"].exclusion == "revision 1 of the configuration has no member node2"
+    assert cluster.keepers["node2"].exclusion == "revision 1 of the configuration has no node node2"
     assert cluster.keepers["node1"].exclusion == ""
 
     removed = cluster.keepers["node2"]
@@ -505,7 +505,7 @@ async def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_serve
     if has_left:
         keeper.archive.note_left()
     keeper.farm_toml.write_text(edited := f"{good}{edit}\n")
-    with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this server'):
+    with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this node'):
         api._wanted(ChangeBody(), keeper.basis())
     files = cluster.with_vip("node0", "192.0.2.102")
     await cluster.change("node0", files, "ops", "a test")
@@ -707,7 +707,7 @@ async def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster:
         return [problem["text"] for problem in (await api.show()).problems]
 
     assert [await told(ask) for ask in (refuse, deliver, refuse)] == [[], [], []]
-    assert await told(refuse) == ["the server at node1's address has a certificate for another address"]
+    assert await told(refuse) == ["the node at node1's address has a certificate for another address"]
 
 
 def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -727,7 +727,7 @@ def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monke
         return keeper.exclusion
 
     assert [told(ask) for ask in (refuse, refuse, deliver, refuse, refuse)] == [""] * 5
-    assert told(refuse).endswith("has other keys than this server")
+    assert told(refuse).endswith("has other keys than this node")
     assert told(deliver) == ""
 
 
@@ -757,7 +757,7 @@ def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> N
     with raises_variant(ONLY_MEMBERS_DIFFER):
         back_to(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
-    assert back_to(1, old, more) == (moved, "back to revision 1, except for the servers and their addresses")
+    assert back_to(1, old, more) == (moved, "back to revision 1, except for the nodes and their addresses")
 
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
@@ -1000,7 +1000,7 @@ async def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
 def test_a_lost_key_file_is_named(cluster: Cluster) -> None:
     config = cluster.keepers["node0"].here()[0]
     config.key_file.unlink()
-    with pytest.raises(FarmError, match=r"farm\.key: it cannot be read: .* Copy it from another server"):
+    with pytest.raises(FarmError, match=r"farm\.key: it cannot be read: .* Copy it from another node"):
         folder.read(config)
 
 

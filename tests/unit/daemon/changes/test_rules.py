@@ -157,7 +157,7 @@ def test_diff_and_apply_warn_of_too_few_voters_once(tmp_path: Path, count: int, 
     old, voters = proposed(cluster), [f"node{number}" for number in range(count)]
     text = (tmp_path / "node0" / "farm.toml").read_text().replace("[farm]\n", f"[farm]\nvoters = {voters}\n")
     new, api = proposed(cluster, farm_toml=text), api_of(cluster.keepers["node0"])
-    warnings = [line for line in api._changes(old, new).splitlines() if "all servers stop serving" in line]
+    warnings = [line for line in api._changes(old, new).splitlines() if "all nodes stop serving" in line]
     assert [line.split(": ")[1] for line in warnings] == [said] * bool(said)
     assert api._changes(new, new) == ""
 
@@ -218,4 +218,4 @@ def test_apply_says_how_much_time_is_left(monkeypatch: pytest.MonkeyPatch, numbe
 
 def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
     now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
-    assert operation._fate(now, 1) == "nothing that the servers share has changed, so there is nothing to confirm"
+    assert operation._fate(now, 1) == "nothing that the nodes share has changed, so there is nothing to confirm"

@@ -33,7 +33,7 @@ from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES
 SET = weights_table({ONE: 100, TWO: 50, THREE: 1})
-LEAVES = "node1 leaves the farm now"
+LEAVES = "node1 leaves the cluster now"
 
 
 def mark_of(config: FarmConfig) -> Path:

@@ -126,7 +126,7 @@ def test_a_replica_that_cannot_serve_says_what_helps(changes: dict[str, Any], re
     assert remedy in wait_reason.remedy
     assert remedy or not wait_reason.remedy
     # Who reads the beginning only must not lose data by it.
-    assert wait_reason.remedy.startswith("See on the other server") is ("half_synced" in changes)
+    assert wait_reason.remedy.startswith("See on the other node") is ("half_synced" in changes)
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
@@ -421,7 +421,7 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
 def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
     wait_reason = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").wait_reason
     assert wait_reason is not None
-    assert "Start the other server" not in wait_reason.remedy
+    assert "Start the other node" not in wait_reason.remedy
 
 
 @pytest.mark.parametrize(("role", "looks"), [("secondary", 1), ("waiting", 1), ("primary", 0)])
@@ -591,7 +591,7 @@ def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() 
 
     asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
 
-    assert daemon.emit.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the farm"}
+    assert daemon.emit.call_args.args[2] == {"module": "heavy", "cause": "node2 was not in the cluster"}
 
 
 @pytest.mark.parametrize("reason", ["a firewall may drop clients, too", "another program listens on port 3306"])
@@ -661,7 +661,7 @@ async def test_a_module_that_is_stopped_on_both_servers_needs_a_start_and_no_pro
     shown = await mirrors.show()
 
     (problem,), is_stopped = shown.problems, there is Unavailability.NOT_WELL and "promote" in advice
-    assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both servers" if is_stopped else why)
+    assert shown.data[0]["why"] == ("nobody serves its module, which is stopped on both nodes" if is_stopped else why)
     assert (problem["severity"], "module start" in problem["next_step"]) == ("error", is_stopped)
 
 

@@ -66,7 +66,7 @@ def look_at(other: Other, home: Path) -> plan.OtherData:
             41 * GB,
             39_000_000,
             "WARNING: node2 sets aside the 41.0 GB",
-            "node2 has more data there (41.0 GB) than this server",
+            "node2 has more data there (41.0 GB) than this node",
         ),
         (None, GB, "farmd cannot find out how much: it does not answer", ""),
     ],

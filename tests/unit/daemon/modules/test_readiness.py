@@ -65,7 +65,7 @@ def test_each_server_looks_at_its_own_part(tmp_path: Path, monkeypatch: pytest.M
     assert look(ReplicaRole.PRIMARY) == ""
     (tmp_path / "data/link").symlink_to("../space")
     assert look(ReplicaRole.PRIMARY) == f"module db has data in {tmp_path}/space, and node2 gets no copy of that data"
-    assert look(ReplicaRole.SECONDARY) == "module db could not start on this server: mariadb is not installed"
+    assert look(ReplicaRole.SECONDARY) == "module db could not start on this node: mariadb is not installed"
     assert look(ReplicaRole.SECONDARY)
     state.load = "loaded"
     assert look(ReplicaRole.SECONDARY) == ""

@@ -55,7 +55,7 @@ def problems_with(port: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         return [one.text for one in (await watch.show()).findings]
 
     *problems, here = asyncio.run(look())
-    assert here.startswith("another server cannot connect to node1 on tcp port 81")
+    assert here.startswith("another node cannot connect to node1 on tcp port 81")
     assert told == ["port.closed"] * len(problems)
     return problems
 
@@ -68,7 +68,7 @@ def test_packets_that_are_dropped_are_told_once(monkeypatch: pytest.MonkeyPatch)
             one.setblocking(False)
             one.connect_ex(full.getsockname())
         (problem,) = problems_with(full.getsockname()[1], monkeypatch)
-    assert problem.startswith("another server cannot connect to node2 on tcp port ")
+    assert problem.startswith("another node cannot connect to node2 on tcp port ")
 
 
 def test_a_port_that_answers_or_refuses_is_no_problem(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -149,10 +149,10 @@ def test_a_port_that_twice_refuses_only_the_other_server_has_a_firewall(
         nodes.call = AsyncMock(return_value=Mock(data={"ports": (await outside.show()).data}))
         knock.return_value = None if accepts_itself else knock.return_value
         await inside._check_ports()
-        return [one.text[:29] for one in (await inside.show()).findings]
+        return [one.text[:27] for one in (await inside.show()).findings]
 
     found = [asyncio.run(look(is_new=is_new)) for is_new in (True, False, True)]
-    assert found == [[], [], ["node2 refuses another server "] * accepts_itself]
+    assert found == [[], [], ["node2 refuses another node "] * accepts_itself]
 
 
 @pytest.mark.parametrize("second", [True, False])

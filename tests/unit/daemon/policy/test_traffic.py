@@ -93,7 +93,7 @@ def test_an_application_that_is_dead_everywhere_is_one_problem() -> None:
         f"nothing listens on web and web6 on node1, node2 and node3 since {since} UTC: new clients are refused"
     )
     assert [one for one in unhealthy(shown) if "default" in one] == [
-        "no server can serve all of group default (nothing answers there)"
+        "no node can serve all of group default (nothing answers there)"
     ]
     for owner in farms.NODES:
         assert refusal(farms.config(), told, farms.config().rules[0], owner).endswith("so the client is refused; ")
@@ -104,7 +104,7 @@ def test_a_port_that_the_others_lack_though_they_have_clients() -> None:
     texts = [one["text"] for one in shown["problems"] if "group default" in one["text"]]
     assert texts == [
         f"a port of group default has no listener on {name}, "
-        "and no other server can serve all of group default: some new clients are refused"
+        "and no other node can serve all of group default: some new clients are refused"
         for name in ("node2", "node3")
     ]
 
@@ -130,9 +130,7 @@ def test_where_no_node_can_serve_the_whole_group() -> None:
     problems = farm_status(together, told, boot_ns(), LocalFacts(()))["problems"]
     (problem,) = (one for one in problems if "default" in str(one))
     assert problem["text"].startswith("nothing listens on api (10.77.0.100:8080) here since ")
-    assert problem["text"].endswith(
-        ", and no other server can serve all of group default: some new clients are refused"
-    )
+    assert problem["text"].endswith(", and no other node can serve all of group default: some new clients are refused")
     assert "a group of its own" in problem["next_step"]
     web, _, api = together.rules
     asked = [refusal(together, told, *question) for question in ((web, N1), (api, N1), (web, N2))]
@@ -159,7 +157,7 @@ def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:
         shown = farm_status(config, replace(told, view=view, peers=peers), boot_ns(), LocalFacts(()))
         return [one["text"] for one in shown["problems"] if "nobody serves" in one["text"]]
 
-    assert dark(Unavailability.NONE) == ["nobody serves heavy; its servers are node2 and node3"]
+    assert dark(Unavailability.NONE) == ["nobody serves heavy; its nodes are node2 and node3"]
     assert dark(Unavailability.NOT_WELL) == []  # Somebody stopped it on the one that is there.
 
 
@@ -174,4 +172,4 @@ def test_a_node_without_farmd_is_named_in_a_farm_that_shares_no_clients() -> Non
 def test_a_node_without_farmd_that_keeps_its_clients_is_no_outage() -> None:
     shown = status(report(dict.fromkeys(farms.NODES, (Unavailability.UNATTENDED,)), {}))
     assert "farmd does not run on node2, which keeps the clients of group default" in unhealthy(shown)
-    assert "no server can serve" not in str(unhealthy(shown))
+    assert "no node can serve" not in str(unhealthy(shown))

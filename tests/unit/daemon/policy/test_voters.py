@@ -51,7 +51,7 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
     assert dict(facts(early, "2026-12-24T12:00:00.000Z"))["voters"] == "node1 (a change of the voters has not ended)"
     assert unhealthy(early) == []
     assert unhealthy(late) == [
-        "the voters of farm.toml are not in force: the farm still needs a majority of node1, "
+        "the voters of farm.toml are not in force: the cluster still needs a majority of node1, "
         "because the new list has not been written on node3"
     ]
     assert late["problems"][0]["next_step"].startswith("Fix what `farmctl status` and `farmctl events` say on node3")
@@ -67,7 +67,7 @@ def test_a_slow_change_alone_blames_no_disk(late: tuple[int, ...]) -> None:
 def test_a_removed_server_that_still_votes_is_a_problem() -> None:
     (reason,) = unhealthy(shown(report({0, 1, 2, 3}, {0, 1, 2})))
 
-    assert "(node1, node2, node3 and the former member number 3; node1, node2 and node3)" in reason
+    assert "(node1, node2, node3 and the former node number 3; node1, node2 and node3)" in reason
 
 
 def test_the_voters_of_farm_toml_are_no_problem() -> None:
@@ -87,7 +87,7 @@ def apply(monkeypatch: pytest.MonkeyPatch, *statuses: FarmStatus) -> None:
     waiting = list(statuses)
     client: Any = SimpleNamespace(
         change_configuration=lambda **_: SimpleNamespace(
-            raw={}, warnings=(), data={"revision": 2, "text": "revision 2 is on all servers", "difference": "- voters"}
+            raw={}, warnings=(), data={"revision": 2, "text": "revision 2 is on all nodes", "difference": "- voters"}
         ),
         configuration=lambda: SimpleNamespace(data={"is_in_force": True, "revision": {"number": 2}}),
         status=lambda: SimpleNamespace(data=waiting.pop(0) if waiting[1:] else waiting[0]),
@@ -102,7 +102,7 @@ def test_apply_says_in_force_only_when_the_voters_are(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     stuck = shown(report({0}, late=(2,), for_s=0))
-    with raises_variant(VOTERS_LATE, achieved="the servers use revision 2") as caught:
+    with raises_variant(VOTERS_LATE, achieved="the nodes use revision 2") as caught:
         apply(monkeypatch, stuck)
     assert all("on node3" in caught.value.values[part] for part in ("cause", "remedy"))
     assert "in force" not in capsys.readouterr().out
