@@ -19,6 +19,7 @@ from starlette.responses import HTMLResponse, Response
 
 from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
+from farmd.base.net.httpd import read_bytes
 from farmd.client import Answer, read_answer
 from farmd.console.seen import Seen, know_longest
 from farmd.diagnosis import nodes_to_ask
@@ -157,11 +158,7 @@ def client_of(request: Request) -> str:
 
 async def form_of(request: Request) -> dict[str, str]:
     """The fields of a form, as browsers send them."""
-    raw = bytearray()
-    async for chunk in request.stream():
-        raw += chunk
-        if len(raw) > _MOST_FORM_BYTES:
-            return {}
+    raw = await read_bytes(request, _MOST_FORM_BYTES) or b""
     return dict(parse_qsl(raw.decode("utf-8", "replace"), keep_blank_values=True))
 
 

@@ -138,9 +138,3 @@ class ControlGroup:
                 found = found or len(left)
             self.end()  # Each time: a lack may have foiled the last one.
             await asyncio.sleep(_POLL_S)
-
-    def remove(self) -> None:
-        """Remove the group and those below it, if they are empty."""
-        for group in (*self.path.glob("*/"), self.path):
-            with suppress(OSError):
-                group.rmdir()

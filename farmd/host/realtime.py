@@ -8,6 +8,7 @@ import time
 
 from farmd.base import libc
 from farmd.base.errors import reason
+from farmd.base.files.handles import scoped
 
 _MCL_CURRENT, _MCL_FUTURE = 1, 2
 _PRIORITY = 10
@@ -32,11 +33,8 @@ def run_in_turn() -> None:
 def wanted_ns() -> int:
     """For how long this thread has run, or has waited for a processor. Not every kernel counts the waiting."""
     try:
-        file = os.open("/proc/thread-self/schedstat", os.O_RDONLY)
-        try:
+        with scoped(os.open("/proc/thread-self/schedstat", os.O_RDONLY)) as file:
             waited_ns = int(os.read(file, 128).split()[1])
-        finally:
-            os.close(file)
     except OSError:
         waited_ns = 0
     return time.thread_time_ns() + waited_ns

@@ -106,9 +106,9 @@ def _inside(path: Path | str) -> Path:
     return _ROOT / Path(path).relative_to("/")
 
 
-def _new_folder(mode: int = 0o755) -> Path:
+def _new_folder() -> Path:
     folder = Path(mkdtemp(dir=_SCRATCH))
-    folder.chmod(mode)
+    folder.chmod(0o755)
     return folder
 
 

@@ -12,7 +12,7 @@ from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
 from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_HIDDEN
-from farmd.model.rules import MAX_VIPS, Address, mapped
+from farmd.model.rules import MAX_VIPS, mapped
 from farmd.trace.btf import Types
 
 HEAD_BYTES = 160
@@ -58,10 +58,9 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What to look at: the number of the network namespace, VIPs, clients (None: all), and how many a second."""
+    """What to look at: the number of the network namespace, clients (None: all), and how many a second."""
 
     namespace: int
-    vips: tuple[Address, ...]
     client: IPv4Network | IPv6Network | None
     events_per_s: int
     at_tc: bool = False

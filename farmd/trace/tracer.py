@@ -89,7 +89,6 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...],
     bcc = loader.load_bcc()
     scope = program.Scope(
         namespace=os.stat("/proc/thread-self/ns/net").st_ino,
-        vips=vips,
         client=options.client,
         events_per_s=options.rate,
         at_tc=at_tc,

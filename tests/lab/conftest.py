@@ -16,6 +16,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
 from tests.lab.evidence import own_prefix
+from tests.support.host.cgroups import remove_group
 
 MakeFarm = Callable[..., Farm]
 
@@ -49,7 +50,7 @@ def farms() -> Iterator[MakeFarm]:
             groups = [f"{path.parent.name}-{json.loads(path.read_text())['group']}" for path in memories]
             lab.down()
             for group in groups:
-                ControlGroup(group).remove()
+                remove_group(ControlGroup(group))
 
 
 @pytest.fixture

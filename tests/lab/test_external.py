@@ -25,6 +25,7 @@ from farmd.model.rules import Address
 from tests.lab.balanced import health, requests, used_by_balancer
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl
+from tests.support.host.cgroups import remove_group
 from tests.unit.fake_farmd import farmctl
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
@@ -273,7 +274,7 @@ def test_the_kernel_fences_a_database_whose_daemons_hang(make_farm: MakeFarm, tm
         lab.thaw("node1")
         farm.wait("it is heard again", lambda: is_heard(group), seconds=60)
     finally:
-        group.remove()
+        remove_group(group)
     where = ["--config", str(homes["node1"] / "farm.toml"), "--socket", str(lab.api("node1").path)]
     removed = farmctl("module", "remove", "db", "--yes", *where)
     assert removed.returncode == 0, removed.stderr

@@ -378,12 +378,12 @@ def test_another_host_that_announces_a_vip_once_is_named(calm_farm: Farm, vip: A
 STEAL = """
 import socket, sys, time
 from ipaddress import ip_address
-from farmd.host.frames.neighbour import arp_announcement
+from farmd.host.frames.neighbour import announcement
 wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
 wire.bind(("eth0", 0))
 for _ in range(4):
     for address in sys.argv[1:]:
-        wire.send(arp_announcement(b"\\2\\0\\0\\0\\xbe\\1", ip_address(address)))
+        wire.send(announcement(b"\\2\\0\\0\\0\\xbe\\1", ip_address(address)))
     time.sleep(1)
 """
 

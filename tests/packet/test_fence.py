@@ -29,6 +29,7 @@ from farmd.host.net import conntrack
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
+from tests.support.host.cgroups import remove_group
 from tests.support.packet.fence import (
     FENCED,
     MODULE,
@@ -110,8 +111,8 @@ def test_without_a_lease_an_application_sends_nothing_from_any_address(rig: Rig,
             assert is_heard(inner)
         finally:
             rig.filter.fence_applications(LocalPrograms())
-            group.remove()
-            other.remove()
+            remove_group(group)
+            remove_group(other)
 
 
 @pytest.fixture
@@ -187,8 +188,8 @@ def test_farmd_its_checks_and_the_module_itself_reach_it_always(local: Rig) -> N
         local.filter.fence_applications(LocalPrograms())
         assert reaches(local, sender=other), "nobody is fenced before farmd has said who it is"
     finally:
-        check.remove()
-        top.remove()
+        remove_group(check)
+        remove_group(top)
 
 
 def test_lo_has_the_fence_of_the_filter_that_serves_and_only_for_a_database() -> None:

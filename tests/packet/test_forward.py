@@ -435,9 +435,9 @@ class TestNeighbours:
         assert (told.reason, told.frame[:6]) == ("nd-answered", mac_bytes(CLIENT_MAC))
 
     def test_another_node_may_announce_a_vip_and_nobody_else(self, directed: DirectedRig) -> None:
-        told = directed.rig.classify(neighbour.arp_announcement(mac_bytes(MACS[OWNER]), IPv4Address(VIP4)))
+        told = directed.rig.classify(neighbour.announcement(mac_bytes(MACS[OWNER]), IPv4Address(VIP4)))
         assert (told.verdict, told.reason) == ("drop", "arp-announced")
-        told = directed.rig.classify(neighbour.arp_announcement(mac_bytes(CLIENT_MAC), IPv4Address(VIP4)))
+        told = directed.rig.classify(neighbour.announcement(mac_bytes(CLIENT_MAC), IPv4Address(VIP4)))
         assert (told.verdict, told.reason) == ("pass", "accept-claim")
         assert directed.rig.classify(neighbour.advertisement(mac_bytes(MACS[OWNER]), IPv6Address(VIP6))).reason is None
 
@@ -445,7 +445,7 @@ class TestNeighbours:
         mac = mac_bytes(MACS[OWNER])
         ether = Ether(dst="ff:ff:ff:ff:ff:ff", src=MACS[OWNER])
         frame = ether / ARP(op=1, hwsrc=MACS[OWNER], psrc=VIP4, hwdst="00:00:00:00:00:00", pdst=VIP4)
-        assert neighbour.arp_announcement(mac, IPv4Address(VIP4)) == bytes(frame)
+        assert neighbour.announcement(mac, IPv4Address(VIP4)) == bytes(frame)
         told = IPv6(src=VIP6, dst="ff02::1", hlim=255) / ICMPv6ND_NA(tgt=VIP6, R=0, S=0, O=1)
         ether = Ether(dst="33:33:00:00:00:01", src=MACS[OWNER])
         assert neighbour.advertisement(mac, IPv6Address(VIP6)) == bytes(

@@ -115,13 +115,13 @@ def test_somebody_asks_from_one_of_our_addresses_for_another(rig: Rig) -> None:
 def test_somebody_says_that_our_address_is_at_the_spare_one_of_the_farm(rig: Rig) -> None:
     """The farm does not use it now: neighbours that believe it get no answer."""
     *head, last = mac_bytes(VIRTUAL_MAC)
-    claim = neighbour.arp_announcement(bytes((*head, last ^ 1)), IPv4Address(VIP4), b"\2\0\0\0\0\1")
+    claim = neighbour.announcement(bytes((*head, last ^ 1)), IPv4Address(VIP4), b"\2\0\0\0\0\1")
     expect(rig, claim, "accept-claim")
 
 
 def test_our_own_farm_says_where_its_vips_are(rig: Rig) -> None:
     virtual, node = (mac_bytes(mac) for mac in (VIRTUAL_MAC, NODE_MAC))
-    frame = neighbour.arp_announcement(virtual, IPv4Address(VIP4), node)
+    frame = neighbour.announcement(virtual, IPv4Address(VIP4), node)
     said = Ether(frame)
     assert (said.src, said[ARP].hwsrc, said[ARP].psrc, said[ARP].pdst) == (NODE_MAC, VIRTUAL_MAC, VIP4, VIP4)
     expect(rig, frame, "arp-announced")
@@ -131,7 +131,7 @@ def test_our_own_farm_says_where_its_vips_are(rig: Rig) -> None:
 
 def test_what_comes_from_the_virtual_mac_reaches_the_daemon_which_says_so(rig: Rig) -> None:
     """One such frame, and switches bring clients' packets to its sender. It looks like an announcement of ours."""
-    frame = neighbour.arp_announcement(mac_bytes(VIRTUAL_MAC), IPv4Address(VIP4))
+    frame = neighbour.announcement(mac_bytes(VIRTUAL_MAC), IPv4Address(VIP4))
     expect(rig, frame, None)
 
 

@@ -14,8 +14,9 @@ from farmd.config.farm.values import THIS_NODE
 from farmd.config.keepalived.claims import Carried
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement, LineFate
-from farmd.config.keepalived.tracking import endpoint_text, waiting_check
+from farmd.config.keepalived.tracking import waiting_check
 from farmd.config.module.values import CheckKind, ModuleCheck
+from farmd.model.rules import at_port
 
 _RETRIES = {"TCP_CHECK": 1, "HTTP_GET": 1, "SSL_GET": 1, "SMTP_CHECK": 1, "DNS_CHECK": 3, "MISC_CHECK": 0}
 """The checkers that become checks, each with keepalived's default."""
@@ -76,7 +77,7 @@ def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str
     if named := _nearest(places, "connect_port"):
         named.claim(claim)
         port = int(named.number(1, 65535))
-    endpoint = endpoint_text(host, port)
+    endpoint = at_port(host, port)
     if not port or (is_page and not checker.all("url")):
         checker.lose("it names no port, or no url")
     elif is_page:
@@ -84,7 +85,7 @@ def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str
         for url in checker.all("url"):
             yield (page := _page((url, *scopes), f"{scheme}://{endpoint}", port))
             if digest := url.last("digest"):
-                yield _digest(digest, page, endpoint_text(str(server.address()), port))
+                yield _digest(digest, page, at_port(str(server.address()), port))
     elif checker.keyword != "DNS_CHECK":
         if checker.keyword == "SMTP_CHECK":
             for one in (checker, *checker.all("host", "helo_name")):

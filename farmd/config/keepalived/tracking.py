@@ -13,6 +13,7 @@ from farmd.config.keepalived.claims import Carried, Unneeded
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.module.values import MAX_PRIORITY, CheckKind, CheckPhase, ModuleAction, ModuleCheck
+from farmd.model.rules import at_port
 
 _SCRIPT = "track_script"
 _PROCESS = "track_process"
@@ -53,11 +54,6 @@ def waiting_check(kind: CheckKind, name: str, target: str) -> ModuleCheck:
 def interface_check(name: str) -> ModuleCheck:
     """The check of a tracked interface."""
     return waiting_check(CheckKind.INTERFACE, name, name)
-
-
-def endpoint_text(host: str, port: int) -> str:
-    """Return `HOST:PORT` as a check names it."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 class TrackedThings:
@@ -134,7 +130,7 @@ class TrackedThings:
         if re.match(r"<\s*/dev/(tcp|udp)/", check.target):
             script.differ("a check of that port. Under keepalived it always fails, unless /bin/sh is bash")
             if (port := _OPENS_PORT.fullmatch(check.target)) and not is_reversed:
-                return replace(check, kind=CheckKind.TCP, target=endpoint_text(port[1], int(port[2])), user="")
+                return replace(check, kind=CheckKind.TCP, target=at_port(port[1], int(port[2])), user="")
             check = replace(check, target=shlex.join(["bash", "-c", check.target]))
         return _reversed(check) if is_reversed else check
 

@@ -49,18 +49,10 @@ def arp_request(mac: bytes, source: IPv4Address | None, target: IPv4Address, sen
     return _frame(_BROADCAST, sender or mac, ETH_P_ARP, body)
 
 
-def arp_announcement(mac: bytes, address: IPv4Address, sender: bytes | None = None) -> bytes:
-    """A broadcast frame that says that `address` is at `mac` (RFC 5227, 2.3): neighbours that know it learn the MAC.
-
-    `sender`: the MAC address that it comes from, if that is another.
-    """
-    return arp_request(mac, address, address, sender)
-
-
 def announcement(mac: bytes, address: Address, sender: bytes | None = None) -> bytes:
-    """A frame that tells all neighbours that `address` is at `mac`, by the means of its kind."""
+    """A frame that tells all neighbours that `address` is at `mac`. It comes from `sender`, if that is given."""
     if isinstance(address, IPv4Address):
-        return arp_announcement(mac, address, sender)
+        return arp_request(mac, address, address, sender)  # RFC 5227, 2.3
     return advertisement(mac, address, sender)
 
 

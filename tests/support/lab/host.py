@@ -48,9 +48,9 @@ wire.send(b"\\xff" * 6 + bytes.fromhex(sys.argv[1]) + b"\\x88\\xb5" + bytes(46))
 ANNOUNCE = """
 import socket, sys
 from ipaddress import ip_address
-from farmd.host.frames.neighbour import advertisement, arp_announcement
+from farmd.host.frames.neighbour import announcement
 wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
 wire.bind(("eth0", 0))
 vip = ip_address(sys.argv[2])
-wire.send((arp_announcement if vip.version == 4 else advertisement)(bytes.fromhex(sys.argv[1]), vip))
+wire.send(announcement(bytes.fromhex(sys.argv[1]), vip))
 """

@@ -41,6 +41,7 @@ from tests.support.checks.checks import (
     said,
     served,
 )
+from tests.support.host.cgroups import remove_group
 from tests.unit import farms, waiting
 from tests.unit.hurried_loop import in_hurried_loop, turn_with_the_loop
 
@@ -409,7 +410,7 @@ def group():
     group = ControlGroup(f"test-{os.getpid()}")
     yield group
     asyncio.run(group.kill())
-    group.remove()
+    remove_group(group)
 
 
 @in_hurried_loop

@@ -22,6 +22,7 @@ from farmd.checks.watch import CheckWatch, PollPace
 from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
+from tests.support.host.cgroups import remove_group
 from tests.unit.waiting import until
 
 pytestmark = pytest.mark.root
@@ -53,7 +54,7 @@ def group(runners):
     yield made
     for one in (made, ControlGroup(f"daemons/{made.name}")):
         asyncio.run(one.kill())
-        one.remove()
+        remove_group(one)
 
 
 @pytest.fixture

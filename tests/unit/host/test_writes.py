@@ -18,6 +18,7 @@ import pytest
 from farmd.host import cgroups, settings_files, writes
 from farmd.host.cgroups import ControlGroup
 from farmd.host.writes import WriteScope
+from tests.support.host.cgroups import remove_group
 
 
 @pytest.fixture
@@ -25,7 +26,7 @@ def group() -> Iterator[ControlGroup]:
     group = ControlGroup(f"test-writes-{os.getpid()}")
     group.make()
     yield group
-    group.remove()
+    remove_group(group)
 
 
 @pytest.fixture

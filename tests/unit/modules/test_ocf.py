@@ -17,6 +17,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.modules import memory
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.supervisor import ModuleSupervisor
+from tests.support.host.cgroups import remove_group
 from tests.unit.waiting import until
 
 pytestmark = pytest.mark.root
@@ -70,7 +71,7 @@ def bench(tmp_path, monkeypatch):
     name = f"shop-{memory.load(tmp_path).group}"
     for group in map(ControlGroup, (name, f"{name}-checks/ocf", f"{name}-checks")):
         asyncio.run(group.kill())
-        group.remove()
+        remove_group(group)
 
 
 async def stop(supervisor: ModuleSupervisor) -> None:

@@ -170,7 +170,7 @@ def test_a_broken_blob_is_an_error(blob: bytes) -> None:
 
 
 def test_a_kernel_that_hides_its_symbols_is_an_error() -> None:
-    scope = program.Scope(1, (), None, 100)
+    scope = program.Scope(1, None, 100)
     with raises_kind(KERNEL_SYMBOLS_HIDDEN):
         program.source(Types(make_btf()), ["0000000000000000 T do_xdp_generic"], scope)
 

@@ -19,6 +19,7 @@ from farmd.daemon.modules.footprint import FootprintMonitor, WrittenFiles, compa
 from farmd.host import cgroups, systemd, writes
 from farmd.host.cgroups import ControlGroup
 from farmd.model.rules import Protocol
+from tests.support.host.cgroups import remove_group
 
 
 def test_the_remedy_mirrors_the_outermost_folders_and_never_a_shared_one() -> None:
@@ -80,7 +81,7 @@ def test_a_real_socket_of_another_control_group_at_the_modules_port_is_an_error(
             monitor = FootprintMonitor(supervisor, AsyncMock(), ("node1", "node2"), lambda: False, Mock())
             found = asyncio.run(monitor.errors())
             server.communicate(b"\n")
-        group.remove()
+        remove_group(group)
         return [f"{one.kind.code} {one.values['program']}" for one in found]
 
     assert codes(own) == []

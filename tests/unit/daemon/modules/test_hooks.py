@@ -15,6 +15,7 @@ from farmd.daemon.modules.hooks import ModuleHooks
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.modules.scripts import ScriptRunner
+from tests.support.host.cgroups import remove_group
 
 pytestmark = pytest.mark.root
 
@@ -24,7 +25,7 @@ def group(monkeypatch):
     monkeypatch.setattr(systemd, "present", lambda: False)
     made = ControlGroup(f"test-{secrets.token_hex(4)}")
     yield made
-    made.remove()
+    remove_group(made)
 
 
 def test_hooks_run_in_order_once_for_each_change(tmp_path, group):
@@ -65,4 +66,4 @@ async def test_a_hook_that_hangs_does_not_take_an_earlier_hooks_daemon_with_it(t
         assert processes.find(int((tmp_path / "daemon").read_text()))
     finally:
         await daemons.kill()
-        daemons.remove()
+        remove_group(daemons)
