@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from ipaddress import ip_address
 
@@ -14,7 +15,7 @@ from farmd.checks.module import ModuleStateCheck
 from farmd.checks.mysql import MysqlCheck
 from farmd.checks.ping import PingCheck
 from farmd.checks.postgresql import PostgresqlCheck
-from farmd.checks.probe import CheckContext, ModuleProbe
+from farmd.checks.probe import CheckContext, CheckFailed, ModuleProbe
 from farmd.checks.process import ProcessCheck
 from farmd.checks.redis import RedisCheck
 from farmd.checks.script import CommandCheck, ScriptCheck
@@ -28,6 +29,15 @@ _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": 
 def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     """The probe that looks at the target of `check`."""
     return _MAKERS[check.kind](check, around)
+
+
+async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
+    """Return what one poll of `check` has seen. Raises CheckFailed, also at the check's timeout."""
+    try:
+        async with asyncio.timeout(check.timeout_s):
+            return await build(check, around).poll()
+    except TimeoutError:
+        raise CheckFailed(f"{check.target} does not answer within {check.timeout_s:g} s") from None
 
 
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import NamedTuple
 
-from farmd.base.files.handles import scoped
+from farmd.base.files.handles import open_files, scoped
 
 _FRESH_S = 0.1
 """Checks that run within this time share one reading of /proc."""
@@ -64,11 +64,7 @@ def find(pid: int) -> ServerProcess | None:
 
 def listens(pid: int) -> bool:
     """Whether the process has a TCP or Unix socket that accepts connections."""
-    held = set()
-    with suppress(OSError):
-        for number in os.listdir(f"/proc/{pid}/fd"):
-            with suppress(FileNotFoundError):
-                held.add(os.readlink(f"/proc/{pid}/fd/{number}"))
+    held = open_files(pid)
     return any(f"socket:[{inode}]" in held for inode in _listening_inodes(pid))
 
 

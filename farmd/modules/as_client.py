@@ -3,9 +3,7 @@
 
 from __future__ import annotations
 
-import asyncio
-
-from farmd.checks.kinds import build
+from farmd.checks.kinds import poll_once
 from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 
@@ -20,10 +18,7 @@ def clients_check(module: ModuleConfig) -> ModuleCheck | None:
 async def why_unanswered(check: ModuleCheck, *, from_afar: bool) -> str:
     """Ask once; "" if the application has answered. `from_afar`: it runs on another server."""
     try:
-        async with asyncio.timeout(check.timeout_s):
-            await build(check, CheckContext(from_afar=from_afar)).poll()
+        await poll_once(check, CheckContext(from_afar=from_afar))
     except CheckFailed as error:
         return str(error)
-    except TimeoutError:
-        return f"{check.target} does not answer within {check.timeout_s:g} s"
     return ""

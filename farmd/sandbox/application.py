@@ -13,7 +13,7 @@ from pathlib import Path
 from farmd.base import programs
 from farmd.base.errors import FarmError
 from farmd.base.phrases import duration
-from farmd.checks.kinds import build
+from farmd.checks.kinds import poll_once
 from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.findings.catalogue.trials import SANDBOX_WITHOUT_SYSTEMD
 from farmd.host import cgroups, systemd
@@ -91,13 +91,7 @@ async def _ask(application: SandboxApplication) -> str:
     if port := _closed_port(application):
         raise CheckFailed(f"nothing listens on {port}")
     around = CheckContext(reached=lambda host: application.reached.get(host, host))
-    answers = []
-    for check in application.checks:
-        try:
-            async with asyncio.timeout(check.timeout_s):
-                answers.append(await build(check, around).poll())
-        except TimeoutError:
-            raise CheckFailed(f"{check.target} does not answer within {check.timeout_s:g} s") from None
+    answers = [await poll_once(check, around) for check in application.checks]
     return ", ".join(answers) or ("it listens on its ports" if application.ports else "it runs")
 
 

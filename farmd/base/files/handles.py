@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Generic, TypeVar
 
 Fd = TypeVar("Fd", bound=int | None)
@@ -46,3 +47,13 @@ def through_for_others(fd: int) -> str:
 def path_of(fd: int) -> bytes:
     """The kernel's path of an open inode. It is always right for a directory; a file may have got another name."""
     return os.fsencode(os.readlink(through(fd)))
+
+
+def open_files(pid: int) -> set[str]:
+    """What the descriptors of a process lead to: paths, and names such as `socket:[INODE]`."""
+    found = set()
+    with suppress(OSError):  # The process has ended, or we may not look at it.
+        for number in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):  # It was closed meanwhile.
+                found.add(os.readlink(f"/proc/{pid}/fd/{number}"))
+    return found

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 from collections.abc import Iterable
@@ -12,6 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv6Address
 from pathlib import Path
 
+from farmd.base.files.handles import open_files
 from farmd.model.rules import Address
 
 _PROC = Path("/proc")
@@ -54,7 +54,7 @@ def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:
             inodes += sockets((_PROC / "thread-self/net" / name).read_text().splitlines(), there, port)
     wanted = {f"socket:[{inode}]" for inode in inodes}
     for process in _PROC.iterdir():
-        if process.name.isdigit() and wanted & set(_open_files(process)):
+        if process.name.isdigit() and wanted & open_files(int(process.name)):
             try:
                 words = (process / "cmdline").read_bytes().rstrip(b"\0").split(b"\0")
             except OSError:
@@ -70,12 +70,3 @@ def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
     places = {f"{there}:{port:04X}", f"{'0' * len(there)}:{port:04X}"}
     rows = (line.split() for line in lines)
     return [int(row[9]) for row in rows if len(row) > 9 and row[1] in places]
-
-
-def _open_files(process: Path) -> list[str]:
-    found = []
-    with suppress(OSError):  # the process has ended, or we may not look at it
-        for file in (process / "fd").iterdir():
-            with suppress(OSError):  # it was closed meanwhile
-                found.append(os.readlink(file))
-    return found
