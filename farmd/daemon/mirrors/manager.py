@@ -27,6 +27,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, writing
 from farmd.base.files.durable import sync_folder
 from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
+from farmd.compat.mirror_agent import FirstAgent
 from farmd.config.mirror import reader
 from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
 from farmd.daemon.mirrors.status import (
@@ -377,6 +378,8 @@ class Mirrors(Controller):
 
     async def stop(self, name: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
         """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
+        if (first := FirstAgent(self.folder(name))).runs():
+            return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
         self._want(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
@@ -472,7 +475,9 @@ class Mirrors(Controller):
             status.setdefault("outdated", True)  # An agent of release 80bd2e1d does not say it.
         except DaemonUnreachable:
             status = stopped_status(self.folder(name))
-            if wanted and (failure := process.failure):
+            if (first := FirstAgent(self.folder(name))).runs():
+                status["why"] = first.why
+            elif wanted and (failure := process.failure):
                 status["why"] = ". ".join(filter(None, (failure.cause, disk_advice(failure))))
             elif wanted:
                 status["why"] = "farmd is starting it. If this persists, see `farmctl events`"
