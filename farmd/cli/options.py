@@ -76,6 +76,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
+    one_node_without = settings.pop("one_node_without", "")
     in_turn = settings.pop("in_turn", False)
     bare_s = settings.pop("bare_s", {}) | ({"--wait": waiting.limit_s} if waiting else {})
 
@@ -91,7 +92,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
         session = session.override(**{parameter.name: arguments.pop(parameter.name) for parameter in added})
         if session.node is not None and not any_node:
             raise COMMAND_IS_LOCAL.error()
-        if session.node == ALL and one_node:
+        if session.node == ALL and (one_node or (one_node_without and arguments[one_node_without] is None)):
             raise COMMAND_IS_FOR_ONE_NODE.error()
         if waiting:
             arguments = waiting.arguments(arguments)

@@ -139,7 +139,8 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     """Mark a function as a verb. Its first parameter is a Session. `command_table` names and lists it.
 
     `any_node`: the verb takes `--node`. Verbs without it need files or rights of this node.
-    `one_node`: it refuses `--node all`. `in_turn`: it carries `--node all` out itself.
+    `one_node`: it refuses `--node all`. `one_node_without`: it does so unless this argument is given.
+    `in_turn`: it carries `--node all` out itself.
     A parameter `wait` becomes the options of `farmd.cli.waiting`. `bare_s`: the value of an option that has none.
     """
 

@@ -9,18 +9,20 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import NodeArgument, YesOption, agree
+from farmd.cli.options import YesOption, agree
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
 from farmd.operations.undrain import undrain_node, warn_of_old_replicas
 
+OptionalNode = Annotated[str | None, typer.Argument(metavar="[NODE]", help="[default: this node]")]
 
-@verb(any_node=True)
+
+@verb(any_node=True, one_node_without="name")
 def drain(
     session: Session,
-    node: NodeArgument,
+    name: OptionalNode = None,
     force: Annotated[bool, typer.Option("--force", help="Even if no other node would serve then")] = False,
     reason: Annotated[str | None, typer.Option("--reason", help="Why you do it; the events show it")] = None,
     wait: float = math.inf,
@@ -47,14 +49,14 @@ def drain(
     """
     if timeout is None and 0 < wait < math.inf:  # --timeout is the released name for the limit.
         timeout = wait
-    steps = drain_node(session, node, force=force, reason=reason, waits=bool(wait), timeout_s=timeout)
+    steps = drain_node(session, _node(session, name), force=force, reason=reason, waits=bool(wait), timeout_s=timeout)
     session.follow(steps, stream=bool(wait))
 
 
-@verb(any_node=True)
+@verb(any_node=True, one_node_without="name")
 def undrain(
     session: Session,
-    node: NodeArgument,
+    name: OptionalNode = None,
     alone: Annotated[bool, typer.Option("--alone", help="Serve without quorum; the lost nodes must be off")] = False,
     yes: YesOption = False,
 ) -> None:
@@ -70,15 +72,21 @@ def undrain(
     NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
     terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
     """
+    node = _node(session, name)
     if alone and session.follow(warn_of_old_replicas(session.client(), node)) and not yes and sys.stdin.isatty():
         agree("Go on?")
     session.follow(undrain_node(session, node, alone=alone))
 
 
+def _node(session: Session, name: str | None) -> str:
+    """An empty name is not taken for this node: it may be a script's unset variable."""
+    return session.client().status().node if name is None else name
+
+
 @verb(any_node=True)
 def leave(
     session: Session,
-    name: Annotated[str | None, typer.Argument(metavar="[NODE]", help="[default: this node]")] = None,
+    name: OptionalNode = None,
     force: Annotated[bool, typer.Option("--force", help="Even if nobody would serve without it")] = False,
     within: Annotated[
         int,

@@ -103,7 +103,7 @@ def test_the_list_of_verbs_has_whole_sentences(ctl, family, monkeypatch):
             ["drian"],
             "farmctl: no such command 'drian'. Did you mean `farmctl drain`? See `farmctl --help`.",
         ),
-        (["drain"], "farmctl drain: missing argument 'NODE'. See `farmctl drain --help`."),
+        (["node", "remove"], "farmctl node remove: missing argument 'NODE'. See `farmctl node remove --help`."),
         (["status", "--wrong"], "farmctl status: no such option: --wrong"),
         (["weight", "node1", "many"], "farmctl weight: invalid value for 'N'"),
         (["weight", "node1", "256"], "farmctl weight: invalid value for 'N'"),

@@ -27,7 +27,7 @@ from farmd.findings.catalogue.operations import (
     LEAVE_UNCONFIRMED,
     NOT_AGREED,
 )
-from farmd.findings.catalogue.usage import GROUP_NOT_ON_NODE
+from farmd.findings.catalogue.usage import COMMAND_IS_FOR_ONE_NODE, GROUP_NOT_ON_NODE
 from farmd.model.answers import FarmStatus, MirrorData
 from farmd.operations import members
 from farmd.operations.drain import DrainProgress
@@ -39,6 +39,21 @@ from tests.unit.fake_farmd import Served, farm_status, line_of, running_farmctl,
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("farmd.operations.drain._POLL_S", 0.005)
     monkeypatch.setattr("farmd.operations.progress._POLL_S", 0.005)
+
+
+def test_without_a_name_this_node_is_meant(ctl, farm):
+    ctl("drain", "--force", "--no-wait")
+    ctl("undrain")
+
+    assert farm.backend.asked == [("drain", "node1", True, None), ("ready", "node1")]
+
+
+@pytest.mark.parametrize("verb", ["drain", "undrain"])
+def test_neither_all_nodes_nor_an_empty_name_stand_for_this_node(ctl, farm, verb):
+    assert COMMAND_IS_FOR_ONE_NODE.text in ctl("--node", "all", verb, code=2).err
+    ctl(verb, "", code=4)
+
+    assert farm.backend.asked == []
 
 
 def test_drain_prints_the_connections_as_they_fall(ctl, farm):
