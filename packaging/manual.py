@@ -23,6 +23,9 @@ _FILES = """\
 .I /etc/farmd/farm.toml
 The cluster's configuration, alike on every node: see \\fBfarm.toml\\fR(5).
 .TP
+.I /etc/farmd/modules/NAME/module.toml
+An application: see \\fBmodule.toml\\fR(5).
+.TP
 .I /etc/farmd/farm.key
 The cluster's key. Whoever has it can speak as any node.
 .TP
@@ -47,8 +50,15 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.man:
         arguments.man.mkdir(parents=True, exist_ok=True)
-        for name, text in {"farmctl.1": _farmctl(), "farmd.8": _farmd(), "farm.toml.5": _farm_toml()}.items():
-            (arguments.man / name).write_text(text)
+        pages = {
+            "farmctl.1": _farmctl(),
+            "farmd.8": _farmd(),
+            "farm.toml.5": _file_format("farm.toml", "configuration of a farmd cluster"),
+            "module.toml.5": _file_format("website/web/module.toml", "an application that farmd starts and checks"),
+        }
+        for name, text in pages.items():
+            others = [f"\\fB{other[:-2]}\\fR({other[-1]})" for other in pages if other != name]
+            (arguments.man / name).write_text(f"{text}.SH SEE ALSO\n{', '.join(others)}\n")
     if arguments.reference:
         for name, text in reference.pages().items():
             (ROOT / "docs" / "reference" / name).write_text(text)
@@ -80,7 +90,7 @@ def _farmctl() -> str:
         parts.append(f'.SS "{_escape(command.usage)}"\n')
         parts += (".PP\n" + (_literal(one[1:]) if one[0] == "\b" else _text(one)) for one in command.paragraphs)
         parts.append(_items(command.options))
-    parts += [".SH EXIT STATUS\n", _literal(exit_code_table()), _FILES, _see("farmd", 8, "farm.toml", 5)]
+    parts += [".SH EXIT STATUS\n", _literal(exit_code_table()), _FILES]
     return "".join(parts)
 
 
@@ -93,25 +103,24 @@ def _farmd() -> str:
     usage, _, about = subprocess.run(command, capture_output=True, text=True, check=True).stdout.partition("\n\n")
     usage = " ".join(usage.removeprefix("usage: farmd ").split())
     parts = [_head("farmd", 8, "this node's part of a cluster"), f".SH SYNOPSIS\n.B farmd\n{_escape(usage)}\n"]
-    return "".join([*parts, ".SH DESCRIPTION\n", _literal(about), _FILES, _see("farmctl", 1, "farm.toml", 5)])
+    return "".join([*parts, ".SH DESCRIPTION\n", _literal(about), _FILES])
 
 
-def _farm_toml() -> str:
-    parts = [_head("farm.toml", 5, "configuration of a farmd cluster"), ".SH DESCRIPTION\n"]
-    for section in reference.sections("farm.toml"):
+def _file_format(example_file: str, about: str) -> str:
+    """The page of a configuration file, with this file from examples/."""
+    path = ROOT / "examples" / example_file
+    parts = [_head(path.name, 5, about), ".SH DESCRIPTION\n"]
+    for section in reference.sections(path.name):
         keys = [(key.name, f"{key.meaning} Default: {key.default}.") for key in section.keys]
         text = (f".SS {section.header}\n" if section.header else "") + _text(section.about) + _items(keys)
+        text = re.sub(r"\[([^][]+)\]\([^)]+\)", r"\1", text)  # Links lead into the manual.
         parts.append(text.replace("Default: required", "Required").replace("`", ""))
-    example = (ROOT / "examples" / "farm.toml").read_text().partition("\n")[2]
-    return "".join([*parts, ".SH EXAMPLE\n", _literal(example), _see("farmd", 8, "farmctl", 1)])
+    example = path.read_text().partition("\n")[2]
+    return "".join([*parts, ".SH EXAMPLE\n", _literal(example)])
 
 
 def _head(name: str, section: int, about: str) -> str:
     return f'.TH "{name.upper()}" {section} "" "farmd {__version__}"\n.SH NAME\n{name} \\- {about}\n'
-
-
-def _see(one: str, section: int, other: str, other_section: int) -> str:
-    return f".SH SEE ALSO\n\\fB{one}\\fR({section}), \\fB{other}\\fR({other_section})\n"
 
 
 def _text(text: str) -> str:

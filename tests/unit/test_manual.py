@@ -40,6 +40,9 @@ def test_the_reference_is_current_and_the_man_pages_and_the_site_build(tmp_path:
 
     described = set(re.findall(r"(?m)^\.B (\w+)$", (tmp_path / "farm.toml.5").read_text()))
     assert described == {key for table in tables_of(FarmFile) for key in known_keys(table)}
+    module_page = (tmp_path / "module.toml.5").read_text()
+    assert {".B services", ".SS [[check]]", ".SH EXAMPLE"} <= set(module_page.splitlines())
+    assert "](" not in module_page
     assert "runbooks/no-quorum.html" in (tmp_path / "html/search/search_index.json").read_text()
     assert "../runbooks/recover.html" in (tmp_path / "html/runbooks/split-brain.html").read_text()
 
