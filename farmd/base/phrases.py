@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from difflib import get_close_matches
 from pathlib import Path
 
 from farmd.base.terminal import printable
@@ -43,6 +42,8 @@ def suggestion(word: str, known: Sequence[str], otherwise: str) -> str:
 
 def closest(word: str, known: Sequence[str]) -> str:
     """Which of `known` a mistyped `word` may stand for; "" if none is close."""
+    from difflib import get_close_matches
+
     close = get_close_matches(word, known, n=1) or [name for name in known if name.lower() == word.lower()]
     return close[0] if close else ""
 

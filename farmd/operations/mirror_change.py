@@ -25,8 +25,8 @@ from farmd.model.mirror_change import MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
-from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, wait_for_module
-from farmd.operations.module_condition import condition, require_started
+from farmd.operations.module_change import is_managed, module_done, refuse_other_edits, require_started, wait_for_module
+from farmd.operations.module_condition import condition
 from farmd.operations.operator import Operator
 from farmd.operations.progress import Progress, Steps, wait, wait_until
 

@@ -10,13 +10,14 @@ from pathlib import Path
 from farmd.base.envelope import envelope
 from farmd.base.errors import ConfigError, DaemonUnreachable, FarmError, file_of
 from farmd.client import Client
+from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
 from farmd.findings.finding import parts_of, reworded
 from farmd.model.answers import MemberData, ModuleData
 from farmd.model.nodes import Role
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
-from farmd.operations.module_condition import condition, require_started
+from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import Progress, Steps, wait
 
 _RETURN_S = 20.0
@@ -67,6 +68,12 @@ def put_in_force(
         require_started(data)
         state = condition(data)
     yield module_done(state, data)
+
+
+def require_started(module: ModuleData) -> None:
+    """Raises FarmError if the module's application does not start."""
+    if cause := start_failure(module):
+        raise MODULE_DID_NOT_START.error(module=module["name"], cause=cause)
 
 
 def module_done(text: str, module: ModuleData | None = None) -> Progress:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module does, as a sentence or as an error."""
+"""What a module does, and what is wrong with it, in words."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from farmd.base.phrases import state_word
 from farmd.base.terminal import printable
-from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 
 if TYPE_CHECKING:
     from farmd.model.answers import ModuleData
@@ -34,9 +33,3 @@ def condition(module: ModuleData) -> str:
 def start_failure(module: ModuleData) -> str:
     """Why the module's application does not start; "" if it has not failed."""
     return printable(module["trouble"] or (module["waits_for"] if module.get("fails") else ""))
-
-
-def require_started(module: ModuleData) -> None:
-    """Raises FarmError if the module's application does not start."""
-    if cause := start_failure(module):
-        raise MODULE_DID_NOT_START.error(module=module["name"], cause=cause)

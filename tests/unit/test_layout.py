@@ -128,7 +128,7 @@ LIGHT_MODULES = [
     "farmd.host.frames.gateway",
 ]
 """Modules that must import quickly: nothing of HEAVY at import time."""
-CATALOGUE_FILES_AT_START = {"farmd.cli.report.status": 12, "farmd.cluster.engine.process": 12}
+CATALOGUE_FILES_AT_START = {"farmd.cli.report.status": 8, "farmd.cluster.engine.process": 12}
 """How many files of the catalogue these may import. Import a kind that is seldom needed where it is used."""
 SPDX = {
     ".py": "# SPDX-License-Identifier: Apache-2.0",

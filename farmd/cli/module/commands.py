@@ -30,7 +30,8 @@ from farmd.findings.catalogue.usage import BAD_STATE
 from farmd.findings.finding import reworded
 from farmd.model.answers import ModuleData
 from farmd.model.rolling import DRAIN_S, START_S
-from farmd.operations.module_condition import condition, require_started, start_failure
+from farmd.operations.module_change import require_started
+from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.module_roll import restart_in_turn, run_in_turn
 from farmd.operations.progress import wait_until
 from farmd.operations.rolling import RollPace
