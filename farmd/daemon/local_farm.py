@@ -129,9 +129,8 @@ class LocalFarm:
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
-        self._modules = ModuleManager(
-            config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, module_routes.paths
-        )
+        self._modules = ModuleManager(config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys)
+        self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
         if config.me.role is Role.NODE:
             daemon.add(

@@ -9,9 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
-
-from starlette.requests import Request
 
 from farmd.base.errors import writing
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
@@ -27,14 +24,6 @@ from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, NAMED: CONSOLE_CERTIFICATE_EXPIRES}
 """The files of certificates that no server can renew by itself."""
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateBody:
-    """Both in PEM."""
-
-    chain: str
-    key: str
 
 
 class ServerCertificate(Controller):
@@ -73,9 +62,8 @@ class ServerCertificate(Controller):
                     findings.append(kind(days=max(round(left), 1) if left > 0 else 0, has_ended=left <= 0))
         return ControllerStatus(findings=findings)
 
-    async def _take_named(self, request: Request, body: CertificateBody) -> Operation:
-        """Store the certificate that the console shows to browsers that ask for a host name."""
-        chain, key = body.chain, body.key
+    async def _take_named(self, *, chain: str, key: str) -> Operation:
+        """Store the certificate that the console shows to browsers that ask for a host name. Both are in PEM."""
         try:
             fits = certificates.belong_together(chain, key)
         except ValueError as error:

@@ -92,10 +92,10 @@ class DeploymentRoutes:
                 return output
         raise NO_SUCH_DEPLOYMENT.error(me=self._config.me.name)
 
-    async def _show(self, request: Request) -> DeploymentData:
+    async def _show(self, request: Request, deployment: str) -> DeploymentData:
         """The steps of a deployment, or of the `latest`, after the first `after`. Waits up to a second for one."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
-        output = await asyncio.to_thread(self._output, request.path_params["deployment"])
+        output = await asyncio.to_thread(self._output, deployment)
         until_s = time.monotonic() + _WAIT_S
         while not (steps := (await asyncio.to_thread(OperationRecord.read, output)).steps[after:]):
             if time.monotonic() > until_s:
@@ -105,9 +105,9 @@ class DeploymentRoutes:
             await asyncio.sleep(2 * _POLL_S)
         return DeploymentData(deployment=output.stem, steps=steps, is_running=not steps[-1]["outcome"])
 
-    async def _cancel(self, request: Request, body: NoBody) -> Operation:
+    async def _cancel(self, deployment: str, body: NoBody) -> Operation:
         """Undo a deployment, unless it is being published already."""
-        output = await asyncio.to_thread(self._output, request.path_params["deployment"])
+        output = await asyncio.to_thread(self._output, deployment)
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(cancel_file(output).touch)
         return Operation(accepted=True, text="the deployment is cancelled")

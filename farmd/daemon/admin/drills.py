@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import quote
@@ -64,13 +63,6 @@ _ENOUGH = 5
 """Answers in a row that end the timing. Few, because MySQL blocks an address after 100 connections without a login."""
 
 
-@dataclass(frozen=True, slots=True)
-class DrillBody:
-    """`standby`: only start the application on a clone of the standby's replica."""
-
-    standby: bool = False
-
-
 class _Drill(NamedTuple):
     module: str
     primary: str
@@ -115,18 +107,17 @@ class Drills(Controller):
             self._asked = None
         return StepResult()
 
-    async def _begin(self, request: Request, body: DrillBody) -> Operation:
-        module = str(request.path_params["module"])
+    async def _begin(self, request: Request, module: str, *, standby: bool = False) -> Operation:
+        """`standby`: only start the application on a clone of the standby's replica."""
         self._refuse_second(module)
-        only_standby = body.standby
         first, second = await self._pair(module)
-        if only_standby:
+        if standby:
             await self._refuse_known_errors(module, second)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
         self._refuse_second(module)  # Another request may have come while the nodes were asked.
-        self._asked = _Drill(module, first, second, only_standby, by)
+        self._asked = _Drill(module, first, second, standby, by)
         self.wake()
-        if only_standby:
+        if standby:
             return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {second}")
         return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
 
@@ -290,24 +281,22 @@ class TimedSwaps(Controller):
         """Cancel the timings that still run."""
         self._tasks.cancel()
 
-    async def _begin(self, request: Request) -> Operation:
-        name = str(request.path_params["module"])
-        done = await self._modules.command(name, "swap", "")
-        module = next(one for one in self._config.modules if one.name == name)
+    async def _begin(self, module: str) -> Operation:
+        done = await self._modules.command(module, "swap", "")
+        config = next(known for known in self._config.modules if known.name == module)
         # Behind a balancer this node may not be able to reach the VIP as a client does.
-        check = clients_check(module) if self._config.filters else None
+        check = clients_check(config) if self._config.filters else None
         asked = check.target if check else ""
-        self._last[name] = TimedSwapData(
+        self._last[module] = TimedSwapData(
             asked=asked, running=True, pause_ms=0, trouble="the module has not left this node yet"
         )
-        self._tasks.start(self._time(module, check, self._last[name]))
+        self._tasks.start(self._time(config, check, self._last[module]))
         return done
 
-    async def _result(self, request: Request) -> TimedSwapData:
-        name = str(request.path_params["module"])
-        if name not in self._last:
-            raise DRILL_NOT_TIMED.error(module=name)
-        return self._last[name]
+    async def _result(self, module: str) -> TimedSwapData:
+        if module not in self._last:
+            raise DRILL_NOT_TIMED.error(module=module)
+        return self._last[module]
 
     async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
         """Why there is no answer; "" if there is one. Without a `check`, the module's state decides."""

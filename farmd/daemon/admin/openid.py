@@ -8,7 +8,6 @@ import hmac
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -35,24 +34,6 @@ _ANSWER_S = 2.0
 """How long a login waits for a node that is away."""
 
 
-@dataclass(frozen=True, slots=True, repr=False)
-class OpenIdBeginBody:
-    """The secret of one browser's sign-in, and where the provider sends that browser back to."""
-
-    verifier: str
-    redirect: str
-
-
-@dataclass(frozen=True, slots=True, repr=False)
-class OpenIdEndBody:
-    """What the provider has sent the browser back with, and the values with which the sign-in began."""
-
-    code: str
-    state: str
-    verifier: str
-    redirect: str
-
-
 class OpenIdRoutes(Controller):
     """Answers the API for OpenID logins. The console keeps the browser's secret, the `verifier`, in a cookie."""
 
@@ -75,22 +56,23 @@ class OpenIdRoutes(Controller):
         self._guard = guard
         self._tries = LoginTries()
 
-    async def _show(self, _: Request) -> Mapping[str, Any]:
+    async def _show(self) -> Mapping[str, Any]:
         """The provider's title; empty if people sign in only with the cluster's own passwords."""
         provider = openid.read_provider(self._folder)
         return {"title": "" if provider is None else provider.title}
 
-    async def _begin(self, request: Request, body: OpenIdBeginBody) -> Mapping[str, Any]:
+    async def _begin(self, request: Request, *, verifier: str, redirect: str) -> Mapping[str, Any]:
+        """`verifier` is the secret of one browser's sign-in, and `redirect` that browser's way back."""
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
-        return {"url": await openid.sign_in_url(self._provider(), body.verifier, body.redirect)}
+        return {"url": await openid.sign_in_url(self._provider(), verifier, redirect)}
 
-    async def _end(self, request: Request, body: OpenIdEndBody) -> Mapping[str, Any]:
-        code, verifier, redirect = body.code, body.verifier, body.redirect
+    async def _end(self, request: Request, *, code: str, state: str, verifier: str, redirect: str) -> Mapping[str, Any]:
+        """Takes what the provider has sent the browser back with, and the values with which the sign-in began."""
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
         try:
-            if not hmac.compare_digest(body.state.encode(), openid.challenge(verifier).encode()):
+            if not hmac.compare_digest(state.encode(), openid.challenge(verifier).encode()):
                 raise LOGIN_FROM_ELSEWHERE.error()
             name = await self._account_of(await openid.person(self._provider(), code, verifier, redirect))
             account, session = self._guard.let_in(name)
@@ -118,7 +100,7 @@ class OpenIdRoutes(Controller):
                     known |= owners.parse(answer.data["text"])
         return await self._keep(known)
 
-    async def _take(self, request: Request, body: AccountsBody) -> Mapping[str, Any]:
+    async def _take(self, body: AccountsBody) -> Mapping[str, Any]:
         """Add another node's list of the accounts' owners to this node's, and return the result."""
         try:
             theirs = owners.parse(body.text)

@@ -49,15 +49,6 @@ class ScheduledCommand:
     calls: Sequence[Mapping[str, Any]]
 
 
-@dataclass(frozen=True, slots=True)
-class ScheduleBody:
-    """API calls to make at a time of day."""
-
-    at: str
-    what: str
-    calls: list[Any]
-
-
 class Scheduler(Controller):
     """Keeps this server's planned commands, and gives each at its time."""
 
@@ -117,8 +108,9 @@ class Scheduler(Controller):
         except FarmError as error:
             self._emit("planned.failed", f"{command.what}: this planned command failed: {error}", about)
 
-    async def _plan(self, request: Request, body: ScheduleBody) -> Operation:
-        at, what, calls = body.at, body.what[:200], body.calls
+    async def _plan(self, request: Request, *, at: str, what: str, calls: list[Any]) -> Operation:
+        """Plan API calls for a time of day."""
+        what = what[:200]
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))
         if len(self._commands) >= _MOST:
@@ -131,11 +123,11 @@ class Scheduler(Controller):
         await self._keep(new=command)
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
-    async def _forget(self, request: Request) -> Operation:
-        command = next((one for one in self._commands if one.id == request.path_params["command"]), None)
-        if command is None or not await self._keep(done=command):
+    async def _forget(self, command: str) -> Operation:
+        planned = {known.id: known for known in self._commands}.get(command)
+        if planned is None or not await self._keep(done=planned):
             raise NOT_PLANNED.error()
-        return Operation(accepted=True, text=f"not planned any more: {command.what}")
+        return Operation(accepted=True, text=f"not planned any more: {planned.what}")
 
     async def _keep(self, *, new: ScheduledCommand | None = None, done: ScheduledCommand | None = None) -> bool:
         """Add `new` and remove `done`, first on the disk. Returns whether `done` was still planned."""

@@ -382,18 +382,17 @@ class Stories(Controller):
             stories = await self._updated(await self._all(stories))
         return StoryList(stories=[_brief(one) for one in sorted(stories, key=lambda one: one["at"])])
 
-    async def _show(self, request: Request) -> StoryData:
-        wanted = str(request.path_params["story"])
+    async def _show(self, story: str) -> StoryData:
         for draft in self._book.drafts:
-            if draft.ident == wanted:
+            if draft.ident == story:
                 return await self._compose(draft)
-        for story in self._newest_first():
-            if story["id"] == wanted:
-                return (await self._updated([story]))[0]
-        author = wanted.rpartition("-")[0]
+        for kept in self._newest_first():
+            if kept["id"] == story:
+                return (await self._updated([kept]))[0]
+        author = story.rpartition("-")[0]
         if author in self._nodes.others:
-            return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(wanted)}")).data)
-        raise NO_SUCH_STORY.error(story=wanted)
+            return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(story)}")).data)
+        raise NO_SUCH_STORY.error(story=story)
 
     async def _testify(self, request: Request) -> TestimonyData:
         query = Query(request, {"since", "until"})
@@ -401,7 +400,7 @@ class Stories(Controller):
         events = self._during(query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms))
         return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
 
-    async def _test(self, request: Request, body: NoBody) -> Operation:
+    async def _test(self, body: NoBody) -> Operation:
         if self._config.notify is None:
             raise NOTIFY_NOT_CONFIGURED.error()
         me = self._config.me.name

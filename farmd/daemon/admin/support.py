@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from starlette.requests import Request
-
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.bundle import bundle
@@ -79,12 +77,12 @@ class SupportRoutes(Controller):
         self._commands |= {name: line.split() for name, line in _SYSTEM.items()}
         self._one_at_a_time = asyncio.Lock()
 
-    async def _pack(self, request: Request) -> Mapping[str, Any]:
+    async def _pack(self) -> Mapping[str, Any]:
         """A `.tar.gz` in base64. For a server that does not answer, it has a file that says why."""
         texts: dict[str, Mapping[str, str]] = {}
         silent: list[str] = []
         if self._nodes is None:
-            texts[self._server] = await self._collect(request)
+            texts[self._server] = await self._collect()
         else:
             answers = await self._nodes.call_all("GET", "/v1/support/here", within_s=_SERVER_S)
             for node, answer in answers.items():
@@ -96,7 +94,7 @@ class SupportRoutes(Controller):
         file = base64.b64encode(packed).decode()
         return {"name": f"{folder}.tar.gz", "file": file, "nodes": list(texts), "silent": silent}
 
-    async def _collect(self, _: Request) -> Mapping[str, str]:
+    async def _collect(self) -> Mapping[str, str]:
         """Run the commands one at a time, to spare the clients. A slow server skips those that it has no time for."""
         end_s = time.monotonic() + _SERVER_S - _SPARE_S
         async with self._one_at_a_time:

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from starlette.requests import Request
-
 from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
@@ -62,14 +60,6 @@ class PieceBody:
     data: str
 
 
-@dataclass(frozen=True, slots=True)
-class UpgradeBody:
-    """`everywhere`: on all servers in turn."""
-
-    sha256: str
-    everywhere: bool = False
-
-
 class PackageUpgrade(Controller):
     """Installs a package that an administrator sends."""
 
@@ -101,7 +91,7 @@ class PackageUpgrade(Controller):
         elif text := record.text.strip():  # It was killed.
             self._emit("upgrade.ended", text.splitlines()[-1])
 
-    async def _show(self, _: Request) -> Mapping[str, Any]:
+    async def _show(self) -> Mapping[str, Any]:
         """Which version is installed here, how its upgrade goes, and that of all servers if it was started here.
 
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
@@ -139,7 +129,7 @@ class PackageUpgrade(Controller):
         except OSError:
             return ""
 
-    async def _take(self, request: Request, body: PieceBody) -> Mapping[str, Any]:
+    async def _take(self, body: PieceBody) -> Mapping[str, Any]:
         """Write one piece of an uploaded package to the disk."""
         offset = body.offset
         try:
@@ -155,19 +145,18 @@ class PackageUpgrade(Controller):
                 file.write(data)
         return {"version": "", "state": "receiving"}
 
-    async def _begin(self, request: Request, body: UpgradeBody) -> Mapping[str, Any]:
-        """Begin to install the uploaded package here, or on all servers in turn. farmd is restarted soon after."""
-        digest, everywhere = body.sha256, body.everywhere
+    async def _begin(self, *, sha256: str, everywhere: bool = False) -> Mapping[str, Any]:
+        """Begin to install the uploaded package here, or `everywhere` in turn. farmd is restarted soon after."""
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
             raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check)
-        words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, digest)
+        words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, sha256)
         if everywhere:
             await begin(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
         else:
             await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
         where = " on all nodes" if everywhere else ""
-        self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {digest[:12]}...)")
+        self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {sha256[:12]}...)")
         return {"version": (await _installed())[0], "state": "starting"}
 
     def _prepare_all(self, sha256: str) -> list[str]:

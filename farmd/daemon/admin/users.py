@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -38,29 +38,11 @@ _COMPARE_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
-class AccountBody:
-    """A new role, and a new password or token."""
-
-    role: str | None = None
-    password: str | None = None
-    token: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class AccountsBody:
     """Another node's list of accounts."""
 
     MOST_BYTES = _MOST_BYTES
     text: str
-
-
-@dataclass(frozen=True, slots=True)
-class LoginBody:
-    """A name and its password, or else a ticket."""
-
-    name: str | None = None
-    password: str | None = field(default=None, repr=False)
-    ticket: str | None = field(default=None, repr=False)
 
 
 class Users(Controller):
@@ -103,16 +85,18 @@ class Users(Controller):
                 await self._keep(accounts.parse(answer.data["text"]))
         return StepResult(again_s=_COMPARE_S * random.uniform(0.5, 1.5))
 
-    async def _log_in(self, request: Request, body: LoginBody) -> Mapping[str, Any]:
+    async def _log_in(
+        self, request: Request, *, name: str | None = None, password: str | None = None, ticket: str | None = None
+    ) -> Mapping[str, Any]:
+        """Begin a session with a name and its password, or continue one with a ticket."""
         address = request.headers.get("farmd-client", "")
-        if body.ticket is not None:
-            known, renewed = self._guard.admitted(body.ticket, address)
+        if ticket is not None:
+            known, renewed = self._guard.admitted(ticket, address)
             return {"name": known.name, "role": known.role, "session": renewed}
         self._tries.check(address, time.monotonic())
         # One login at a time: hashing a password is costly, and guessers must not try in parallel.
         async with self._one_at_a_time:
             self._tries.check(address, time.monotonic())  # Logins from there may have failed while this one waited.
-            name, password = body.name, body.password
             if name is None or password is None:
                 raise VALUE_MISSING.error(name="name" if name is None else "password", expected="text")
             session = await asyncio.to_thread(self._guard.log_in, name, password)
@@ -139,38 +123,35 @@ class Users(Controller):
             raise NO_SESSION.error()
         return {"ticket": self._guard.ticket(shown, request.headers.get("farmd-client", ""))}
 
-    async def _list(self, _: Request) -> Mapping[str, Any]:
+    async def _list(self) -> Mapping[str, Any]:
         known = [one for one in self._guard.accounts.values() if one.is_there]
         return {"users": [{"name": one.name, "role": one.role, "program": one.is_program} for one in known]}
 
-    async def _change(self, request: Request, body: AccountBody) -> Mapping[str, Any]:
+    async def _change(
+        self, user: str, *, role: str | None = None, password: str | None = None, token: bool = False
+    ) -> Mapping[str, Any]:
         """Add an account, or give it another role, password or token."""
-        name = str(request.path_params["user"])
-        role = None
-        if (word := body.role) is not None:
-            if word not in tuple(AccessRole)[1:]:
-                raise NOT_A_ROLE.error(word=repr(word), known=tuple(AccessRole)[1:])
-            role = AccessRole(word)
-        token, secret = "", None
-        if (password := body.password) is not None:
+        if role is not None and role not in tuple(AccessRole)[1:]:
+            raise NOT_A_ROLE.error(word=repr(role), known=tuple(AccessRole)[1:])
+        new_token, secret = "", None
+        if password is not None:
             secret = await asyncio.to_thread(secrets.of_password, password)
-        elif body.token:
-            token, secret = secrets.new_token()
-        await self._spread(accounts.changed(self._guard.accounts, name, role, secret))
-        now = self._guard.accounts[name]
-        self._emit("user.changed", f"{name} may use the cluster, with the role {now.role}", {"user": name})
-        return {"name": name, "role": now.role, "token": token_text(name, token) if token else ""}
+        elif token:
+            new_token, secret = secrets.new_token()
+        await self._spread(accounts.changed(self._guard.accounts, user, AccessRole(role) if role else None, secret))
+        now = self._guard.accounts[user]
+        self._emit("user.changed", f"{user} may use the cluster, with the role {now.role}", {"user": user})
+        return {"name": user, "role": now.role, "token": token_text(user, new_token) if new_token else ""}
 
-    async def _remove(self, request: Request) -> Operation:
-        name = str(request.path_params["user"])
-        await self._spread(accounts.removed(self._guard.accounts, name))
-        self._emit("user.removed", f"{name} may not use the cluster any more", {"user": name})
-        return Operation(accepted=True, text=f"{name} may not log in any more; open sessions have ended")
+    async def _remove(self, user: str) -> Operation:
+        await self._spread(accounts.removed(self._guard.accounts, user))
+        self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
+        return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
 
-    async def _give(self, _: Request) -> Mapping[str, Any]:
+    async def _give(self) -> Mapping[str, Any]:
         return {"text": accounts.render(self._guard.accounts)}
 
-    async def _take(self, request: Request, body: AccountsBody) -> Operation:
+    async def _take(self, body: AccountsBody) -> Operation:
         """Merge the list that another node sends after a change."""
         theirs = accounts.parse(body.text)
         await self._keep(theirs)

@@ -18,8 +18,6 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Any
 
-from starlette.requests import Request
-
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.waiting import to_next
@@ -179,11 +177,11 @@ class VerdictKeeper(Controller):
     def _is_healthy(self) -> bool:
         return self._verdict is None or self._verdict["healthy"]
 
-    async def _show(self, request: Request) -> ClusterVerdict:
+    async def _show(self) -> ClusterVerdict:
         """The cluster's verdict as it was last judged. Without a reporter's, that of this node alone."""
         return self._kept() or _as_data(diagnose(await self._own_status()), self._me)
 
-    async def _take(self, request: Request, body: ReportedVerdict) -> Operation:
+    async def _take(self, body: ReportedVerdict) -> Operation:
         try:
             told, verdict = ToldFaults.from_data(body.told), _checked(body.verdict)
         except (LookupError, TypeError, ValueError) as error:
@@ -194,7 +192,7 @@ class VerdictKeeper(Controller):
             self._next_round_s = self._valid_until_s
         return Operation(accepted=True, text="the verdict is kept")
 
-    async def _wake(self, request: Request, body: NoBody) -> Operation:
+    async def _wake(self, body: NoBody) -> Operation:
         self._is_asked = True
         self.wake()
         return Operation(accepted=True, text="the cluster is judged soon")

@@ -13,7 +13,7 @@ import logging
 import pwd
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from functools import cache
 from ipaddress import ip_address
 from typing import Any
@@ -97,37 +97,6 @@ _VERB_ALIASES = {
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class DrainBody:
-    """`force`: even if no other node would serve."""
-
-    force: bool = False
-    reason: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class ReadyBody:
-    """`alone`: serve without a quorum."""
-
-    alone: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class WeightBody:
-    """Without a `group`, the weight is for all shared groups."""
-
-    weight: int
-    group: str | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class LeaveBody:
-    """`force`: even if the cluster needs this node."""
-
-    force: bool = False
-    within_seconds: int = LEAVE_WITHIN_S
-
-
 def build(
     backend: ServerBackend,
     more: Sequence[ApiRoute] = (),
@@ -146,8 +115,8 @@ def build(
     }
     control = AccessRole.CONTROL
     paths = [
-        ApiRoute("/v1/status", "FarmStatus", lambda _: backend.status()),
-        ApiRoute("/v1/counters", "Counters", lambda _: backend.counters()),
+        ApiRoute("/v1/status", "FarmStatus", lambda: backend.status()),
+        ApiRoute("/v1/counters", "Counters", lambda: backend.counters()),
         ApiRoute("/v1/events", "EventList", api.events),
         ApiRoute("/v1/explain", "Explanation", api.explain),
         ApiRoute("/v1/members/{member}/drain", "Operation", api.drain, "POST", control),
@@ -156,7 +125,7 @@ def build(
         ApiRoute("/v1/members/{member}/weight", "Operation", api.set_weight, "POST", control),
         ApiRoute("/v1/members/{member}/prediction", "Prediction", api.predict),
         ApiRoute("/v1/reload", "Operation", api.reload, "POST"),
-        ApiRoute("/v1/reload", "Operation", lambda _: backend.reloaded()),
+        ApiRoute("/v1/reload", "Operation", lambda: backend.reloaded()),
         ApiRoute("/v1/leave", "Operation", api.leave, "POST"),
         *more,
     ]
@@ -165,7 +134,7 @@ def build(
     def description() -> bytes:
         return json.dumps(describe(paths)).encode()
 
-    async def described(_: Request) -> Response:
+    async def described() -> Response:
         return Response(description(), media_type="application/json")
 
     paths.append(ApiRoute("/v1/openapi", "", described, least=AccessRole.NOBODY))
@@ -249,35 +218,37 @@ class _Api:
         protocol = query.parsed("protocol", Protocol, NOT_A_PROTOCOL)
         return await self._backend.explain(Question(client, port, vip, vport, protocol, packet, ident))
 
-    async def predict(self, request: Request) -> PredictionData:
+    async def predict(self, request: Request, member: str) -> PredictionData:
         query = Query(request, {"after", "weight"})
         if (after := request.query_params.get("after")) not in tuple(MemberChange):
             raise NOT_A_MEMBER_CHANGE.error(known=MemberChange)
         weight = query.number("weight", int, 0, low=0, high=MAX_WEIGHT)
-        return await self._backend.predict(_member(request), MemberChange(str(after)), weight)
+        return await self._backend.predict(member, MemberChange(str(after)), weight)
 
-    async def drain(self, request: Request, body: DrainBody) -> Operation:
-        return await self._backend.drain(_member(request), body.force, body.reason)
+    async def drain(self, member: str, *, force: bool = False, reason: str | None = None) -> Operation:
+        """`force`: even if no other node would serve."""
+        return await self._backend.drain(member, force, reason)
 
-    async def ready(self, request: Request, body: ReadyBody) -> Operation:
-        if body.alone and not request.state.caller.role.may(AccessRole.ADMIN):
+    async def ready(self, request: Request, member: str, *, alone: bool = False) -> Operation:
+        """`alone`: serve without a quorum."""
+        if alone and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
-        return await self._backend.ready(_member(request), alone=body.alone)
+        return await self._backend.ready(member, alone=alone)
 
-    async def set_weight(self, request: Request, body: WeightBody) -> Operation:
-        weight = body.weight
+    async def set_weight(self, member: str, *, weight: int, group: str | None = None) -> Operation:
+        """Without a `group`, the weight is for all shared groups."""
         if not 0 <= weight <= MAX_WEIGHT:
             raise WEIGHT_OUT_OF_RANGE.error(weight=weight, most=MAX_WEIGHT)
-        return await self._backend.set_weight(_member(request), weight, body.group)
+        return await self._backend.set_weight(member, weight, group)
 
-    async def reload(self, request: Request, body: NoBody) -> Operation:
+    async def reload(self, body: NoBody) -> Operation:
         return await self._backend.reload()
 
-    async def leave(self, request: Request, body: LeaveBody) -> Operation:
-        within_s = body.within_seconds
-        if within_s < 0:
-            raise WITHIN_OUT_OF_RANGE.error(within_s=within_s)
-        return await self._backend.leave(body.force, within_s)
+    async def leave(self, *, force: bool = False, within_seconds: int = LEAVE_WITHIN_S) -> Operation:
+        """`force`: even if the cluster needs this node."""
+        if within_seconds < 0:
+            raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
+        return await self._backend.leave(force, within_seconds)
 
     async def on_farm_error(self, _: Request, error: FarmError) -> Response:
         data: dict[str, Any] = dict(error_data(error))
@@ -330,7 +301,3 @@ def _local_name(uid: int, request: Request) -> str:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
         return f"user {uid}"
-
-
-def _member(request: Request) -> str:
-    return str(request.path_params["member"])

@@ -13,8 +13,6 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
-from starlette.requests import Request
-
 from farmd import __version__
 from farmd.base.clock import boot_ns
 from farmd.base.errors import Refused, writing
@@ -53,36 +51,10 @@ class Invitation(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class InviteBody:
-    """See `Invitation`."""
-
-    replaced: str = ""
-    alone: bool = False
-
-
-@dataclass(frozen=True, slots=True)
 class ReachBody:
     """The address of a server that wants to join."""
 
     address: str
-
-
-@dataclass(frozen=True, slots=True)
-class SecretBody:
-    """The secret of a token."""
-
-    secret: str
-
-
-@dataclass(frozen=True, slots=True)
-class JoinBody:
-    """A new server, and the secret of its token."""
-
-    secret: str
-    name: str
-    address: str
-    version: str
-    is_witness: bool = False
 
 
 class ClusterAdmission(Controller):
@@ -105,8 +77,8 @@ class ClusterAdmission(Controller):
         self._invitations = config.run_dir / "invitations"
         self._one_at_a_time = asyncio.Lock()
 
-    async def _invite(self, request: Request, body: InviteBody) -> Mapping[str, Any]:
-        replaced, alone = body.replaced, body.alone
+    async def _invite(self, *, replaced: str = "", alone: bool = False) -> Mapping[str, Any]:
+        """Make a token for one server. `Invitation` explains the fields."""
         config, files = await asyncio.to_thread(self._coordinator.newest_config), self._coordinator.newest().files
         if AUTHORITY_KEY not in files.keys:
             raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
@@ -117,17 +89,17 @@ class ClusterAdmission(Controller):
         self._emit("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
-    async def _meet(self, _: Request) -> Mapping[str, Any]:
+    async def _meet(self) -> Mapping[str, Any]:
         """The port on which this server will call the server that wants to join, and the cluster's delivery."""
         return {"port": self._port, "delivery": self._delivery.value}
 
-    async def _members(self, request: Request, body: SecretBody) -> Mapping[str, Any]:
+    async def _members(self, *, secret: str) -> Mapping[str, Any]:
         """The addresses from which the members will call an invited server, which opens its firewall for them."""
-        self._invited(body.secret)
+        self._invited(secret)
         config = await asyncio.to_thread(self._coordinator.newest_config)
         return {"addresses": [str(member.addresses[0]) for member in config.members]}
 
-    async def _reach(self, request: Request, body: ReachBody) -> Operation:
+    async def _reach(self, body: ReachBody) -> Operation:
         """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
         await self._call(body.address)
         return Operation(accepted=True, text=f"{body.address} answers")
@@ -143,15 +115,18 @@ class ClusterAdmission(Controller):
             if isinstance(answer, Refused):
                 raise answer
 
-    async def _join(self, request: Request, body: JoinBody) -> Mapping[str, Any]:
+    async def _join(
+        self, *, secret: str, name: str, address: str, version: str, is_witness: bool = False
+    ) -> Mapping[str, Any]:
+        """Let a new server in, which shows the `secret` of its token."""
         async with self._one_at_a_time:
-            invitation = self._invited(body.secret)
-            if body.version != __version__:
-                raise VERSION_DIFFERS.error(theirs=body.version, ours=__version__)
+            invitation = self._invited(secret)
+            if version != __version__:
+                raise VERSION_DIFFERS.error(theirs=version, ours=__version__)
             config = await asyncio.to_thread(self._coordinator.newest_config)
-            invited = self._read()[self._invited(body.secret)]  # The token may have expired.
+            invited = self._read()[self._invited(secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
-            asked = NewMember(body.name, 0, body.address, body.is_witness)
+            asked = NewMember(name, 0, address, is_witness)
             new = newcomer(config, asked, replaced)
             await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
             delivery = config.delivery

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -45,7 +45,7 @@ from farmd.daemon.mirrors.symlinks import OutsideData, with_real_paths
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.events import dated
 from farmd.daemon.runtime.process import MISSED, KeptProcess, ProcessEvent
-from farmd.daemon.runtime.routes import ApiRoute, NoBody, read_body
+from farmd.daemon.runtime.routes import ApiRoute, read_body
 from farmd.daemon.runtime.store_check import try_arbiter
 from farmd.findings.catalogue.agent import PEER_LOST
 from farmd.findings.catalogue.module_commands import (
@@ -95,50 +95,13 @@ _RESTORING = "restoring"
 _NODE = re.compile(r"\bnode ([12])\b")
 
 
-@dataclass(frozen=True, slots=True)
-class NewMirrorBody:
-    """The text of a new mirror.toml."""
-
-    mirror: str
-
-
-@dataclass(frozen=True, slots=True)
-class ForcedBody:
-    """A command that `force` carries out although programs use the directory, or files would be lost."""
-
-    force: bool | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class PromotionBody:
-    """`accept` names the loss that a person accepts. `force` promotes an empty replica."""
-
-    accept: str | None = None
-    force: bool | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class ResyncBody:
-    """Begins a resync, gives this replica up, or only limits the rate."""
-
-    give_up: bool | None = None
-    rate_bytes_s: int | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class VerifyBody:
-    """Compares the replicas, and may repair the secondary."""
-
-    repair: bool | None = None
-
-
-_BODIES: dict[str, type[Any]] = {
-    **dict.fromkeys(("demote", "swap", "stop", "remove"), ForcedBody),
-    "promote": PromotionBody,
-    "resync": ResyncBody,
-    "verify": VerifyBody,
+_OPTIONS: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("demote", "swap", "stop", "remove"), ("force",)),
+    "promote": ("accept", "force"),
+    "resync": ("give_up", "rate_bytes_s"),
+    "verify": ("repair",),
 }
-"""The body of each command that has one. The agent gets only the fields that were given."""
+"""The `VerbOptions` that a caller of the API may give each command. The others are farmd's own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,11 +253,12 @@ class Mirrors(Controller):
 
     # ---- the API ----
 
-    async def _list(self, _: Request) -> Mapping[str, Any]:
+    async def _list(self) -> Mapping[str, Any]:
         return {"mirrors": list((await self.show()).data)}
 
-    async def _create(self, _: Request, body: NewMirrorBody) -> Mapping[str, Any]:
-        config = parse(body.mirror, Path("the new mirror"))
+    async def _create(self, *, mirror: str) -> Mapping[str, Any]:
+        """`mirror` is the text of a new mirror.toml."""
+        config = parse(mirror, Path("the new mirror"))
         await try_arbiter(config)
         with writing(self._folder, "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._make, config)
@@ -332,7 +296,7 @@ class Mirrors(Controller):
 
     async def _post_command(self, request: Request) -> Mapping[str, Any]:
         name, verb = self._name_in(request), str(request.path_params["verb"])
-        body = VerbOptions(**asdict(await read_body(request, _BODIES.get(verb, NoBody))))
+        body = await read_body(request, VerbOptions, only=_OPTIONS.get(verb, ()))
         if verb == "start":
             return await self._start(name)
         if verb == "stop":

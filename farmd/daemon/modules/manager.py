@@ -16,7 +16,6 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.values import BootPolicy, OtherModule
 from farmd.daemon.mirrors.manager import Mirrors
-from farmd.daemon.modules import plan as moduleplan
 from farmd.daemon.modules.agents import OcfAgents
 from farmd.daemon.modules.all_nodes import AllNodes
 from farmd.daemon.modules.change_plan import plan_change
@@ -36,7 +35,6 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerS
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.daemon.runtime.routes import ApiRoute
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.filter.control import Filter
 from farmd.findings.catalogue.footprint import DRAIN_WOULD_LOSE_DATA, LOSES_DATA
@@ -50,21 +48,11 @@ from farmd.findings.catalogue.module_commands import (
 )
 from farmd.findings.catalogue.modules import CHECK_NOT_RUN, NOT_IN_FORCE
 from farmd.findings.finding import Finding, Severity
-from farmd.model.answers import (
-    CatalogueData,
-    DirectoriesData,
-    ModuleClients,
-    ModuleData,
-    ModuleList,
-    Operation,
-    OutputData,
-    PlanData,
-)
+from farmd.model.answers import ModuleClients, ModuleData, ModuleList, Operation
 from farmd.model.events import ModuleEventType
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
-from farmd.model.module_options import MirrorOptions, ReadyOptions
+from farmd.model.module_options import MirrorOptions
 from farmd.model.nodes import Role
-from farmd.model.resources import ResourceState
 from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
@@ -119,11 +107,9 @@ class ModuleManager(Controller):
         nodes: ClusterNodes,
         filter_: Filter | None,
         keys: Path,
-        paths: Callable[[ModuleManager], Sequence[ApiRoute]] = lambda _: (),
     ) -> None:
-        """`keys` is the folder with the keys of the farm's mirrors. `paths` makes the routes."""
+        """`keys` is the folder with the keys of the farm's mirrors."""
         super().__init__()
-        self.routes = paths(self)
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
         self._me, self._waits_until_s = config.me.name, time.monotonic() + _FIRST_S
@@ -139,7 +125,7 @@ class ModuleManager(Controller):
             eligibility,
             weights,
             self._pairs,
-            self._emit_about,
+            self.emit_about,
             lambda name, can: self._supervisors[name].note_others(can=can),
         )
         self._folder = folder = config.state_dir / "modules"
@@ -172,7 +158,7 @@ class ModuleManager(Controller):
         self._former: RemovedMirrors | None = None
         if self.mirrors is not None:
             known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
-            self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self._emit_about, moved)
+            self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self.emit_about, moved)
         for group in config.groups:
             if any(module.name == group.name for module in config.modules):
                 cause = "has not been checked yet" if group.name in self._supervisors else "is for other nodes"
@@ -239,7 +225,7 @@ class ModuleManager(Controller):
 
     async def run_checks(self, names: Sequence[str], within_s: float) -> CheckOutcomes:
         """Run the checks of these modules now: see `check_now`."""
-        return CheckOutcomes(checks=await check_now(list(map(self._supervisor, names)), within_s))
+        return CheckOutcomes(checks=await check_now(list(map(self.supervisor, names)), within_s))
 
     def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
         """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""
@@ -336,7 +322,7 @@ class ModuleManager(Controller):
                     text, brief = str(error), f"{error.subject}: {error.cause}"
             if text != logged:
                 cause = f"farmd cannot manage it: {brief}"
-                self._emit_about(
+                self.emit_about(
                     supervisor.config.name, ModuleEventType.FAILED, f"cannot be managed by farmd: {text}", cause=cause
                 )
             supervisor.wait_reason = logged = text
@@ -396,7 +382,7 @@ class ModuleManager(Controller):
     async def module(self, name: str) -> ModuleData:
         """One module."""
         await self._roles_known()
-        data = self._data(self._supervisor(name))
+        data = self._data(self.supervisor(name))
         await self._completed([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
@@ -412,7 +398,7 @@ class ModuleManager(Controller):
 
     def agents_unfit(self, name: str) -> str:
         """Why the module's agents would fail on this standby; "" if nothing is known against them."""
-        return self._agents[name].unfit() if self._supervisor(name).config.name in self._agents else ""
+        return self._agents[name].unfit() if self.supervisor(name).config.name in self._agents else ""
 
     async def _completed(self, modules: list[ModuleData]) -> list[ModuleData]:
         """Add what has findings of its own: routes, a standby's probes, a missing lease, and another primary."""
@@ -427,16 +413,16 @@ class ModuleManager(Controller):
 
     async def clients(self, name: str) -> ModuleClients:
         """The clients that have a connection to the module on this node, or that this node would wake."""
-        pair = self._pairs.get(self._supervisor(name).config.name)
+        pair = self._pairs.get(self.supervisor(name).config.name)
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
     async def command(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
         """Carry out any command for a module. A stop or restart with a `cause` counts as a failure of the module."""
-        supervisor = self._supervisor(name)
+        supervisor = self.supervisor(name)
         if verb in _PAIR_COMMANDS:
             return await self._command_pair(name, verb, cause, accept, force=force)
         if verb in _SWITCHES:
-            self._emit_about(name, f"module.{verb}", _SWITCHES[verb])
+            self.emit_about(name, f"module.{verb}", _SWITCHES[verb])
             what, _, policy = verb.partition("-")
             supervisor.set_at_boot(BootPolicy(policy)) if policy else supervisor.pause(what == "pause")
             return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
@@ -445,7 +431,7 @@ class ModuleManager(Controller):
         if name in self._early and verb not in ("stop", "forcestop"):
             raise MODULE_NOT_APPLIED.error(module=name)
         if not cause:
-            self._emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
+            self.emit_about(name, f"module.{verb}_requested", f"{_COMMANDS[verb]}: somebody ordered it")
         supervisor.command(verb, cause)
         if name in self._early and verb == "stop" and not supervisor.has_begun:
             await supervisor.begin()  # The supervisor then stops what an earlier version of the module left running.
@@ -463,7 +449,7 @@ class ModuleManager(Controller):
         return self._trials[name]
 
     async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
-        pair, supervisor = self.pair(name), self._supervisor(name)
+        pair, supervisor = self.pair(name), self.supervisor(name)
         if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
             raise MODULE_IS_STOPPED.error(module=name, me=self._me)
         if verb == "prim" and accept != "first":  # A new mirror has no primary, and its register may still be starting.
@@ -478,53 +464,15 @@ class ModuleManager(Controller):
         self._emitter(name)(f"module.{verb}_requested", text, cause, {"accept": accept} if accept else None)
         return Operation(accepted=True, text=f"{name} {_PAIR_COMMANDS[verb]}")
 
-    async def set_resource(self, name: str, resource: str, state: ResourceState) -> Operation:
-        """Set the state of a resource, as a script of the module asks."""
-        self._supervisor(name).checks.set(resource, state)
-        return Operation(accepted=True, text=f"{resource} is {state}")
-
-    async def say(self, name: str, severity: str, text: str) -> Operation:
-        """Record a message from a script of the module as an event."""
-        supervisor = self._supervisor(name)
-        if severity == "error":
-            supervisor.scripts.complain(text)
-        self._emit_about(name, f"module.script_{severity}", f"says: {text}")
-        return Operation(accepted=True, text="recorded")
-
-    async def output(self, name: str, run: str, offset: int) -> OutputData:
-        """The output of one run of the module's scripts."""
-        return self._supervisor(name).scripts.output(run, offset)
-
-    async def catalogue(self) -> CatalogueData:
-        """The ready modules, and which of their applications run here without a module."""
-        entries = catalogue.entries()
-        taken = {unit for supervisor in self._supervisors.values() for unit in supervisor.config.services}
-        here = await catalogue.found_here(taken)
-        modes = {one.name: one.mode for one in entries}
-        return CatalogueData(modules={one.name: one.title for one in entries}, modes=modes, here=here)
-
-    async def plan(self, name: str, wanted: ReadyOptions) -> PlanData:
-        """What adding the ready module `name` would write."""
-        return await moduleplan.plan(name, wanted, self._config, self._nodes)
-
     async def plan_change(self, name: str, wanted: MirrorOptions) -> MirrorChangePlan:
         """What changing the mirror of the module `name` would write."""
         await self._roles_known()
-        return await plan_change(self._supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
+        return await plan_change(self.supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
 
     async def change_state(self, name: str) -> MirrorChangeData:
         """How far the module's mirror here is with what its module.toml names."""
         await self._roles_known()
-        return self.pair(self._supervisor(name).config.name).change.data()
-
-    async def change(self, name: str) -> Operation:
-        """Begin to give the module's mirror what its module.toml names."""
-        await self.pair(self._supervisor(name).config.name).change.begin()
-        return Operation(accepted=True, text=f"the mirror of {name} changes as its module.toml says")
-
-    async def weigh(self, directories: Sequence[str]) -> DirectoriesData:
-        """What `directories` hold here, for the plan of another server."""
-        return await moduleplan.weigh(directories, self._config.path)
+        return self.pair(self.supervisor(name).config.name).change.data()
 
     def _data(self, supervisor: ModuleSupervisor) -> ModuleData:
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
@@ -540,7 +488,8 @@ class ModuleManager(Controller):
             data["way_out"] = f"Fix that {where}. Then run `farmctl module start {name}` here"
         return data
 
-    def _supervisor(self, name: str) -> ModuleSupervisor:
+    def supervisor(self, name: str) -> ModuleSupervisor:
+        """That of a module of this node. Raises FarmError."""
         supervisor = self._supervisors.get(name)
         if supervisor is None and (nodes := self._others.get(name)):
             raise MODULE_IS_ELSEWHERE.error(module=name, nodes=nodes, me=self._me)
@@ -551,12 +500,13 @@ class ModuleManager(Controller):
 
     def _emitter(self, name: str) -> EmitWithCause:
         def emit(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-            self._emit_about(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
+            self.emit_about(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
 
         return emit
 
     def _noter(self, name: str) -> Callable[[str, str], None]:
         return lambda kind, text: self._daemon.events.note(kind, f"{name}: {text}", {"module": name})
 
-    def _emit_about(self, name: str, kind: str, text: str, **more: object) -> None:
+    def emit_about(self, name: str, kind: str, text: str, **more: object) -> None:
+        """Record an event whose text begins with the module's name."""
         self._daemon.emit(kind, f"{name} {text}", {"module": name, **more})

@@ -19,14 +19,6 @@ class CommandBody:
 
 
 @dataclass(frozen=True, slots=True)
-class ChecksBody:
-    """Failing checks are repeated for `within_ms`. Without `modules`: those that serve shared files."""
-
-    within_ms: int = 0
-    modules: list[str] | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class RollBody:
     """A rolling operation changes a `module`, or a shared `path` or `paths`. `what` names it for people."""
 
@@ -59,50 +51,10 @@ class ScriptBody:
 
 
 @dataclass(frozen=True, slots=True)
-class ResourceBody:
-    """A script sets the state of a resource."""
-
-    resource: str = ""
-    state: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class MessageBody:
-    """A script records an event."""
-
-    severity: str = "info"
-    text: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class PlanBody:
-    """A person's choices for a new module. An empty field means: use what is found on this server."""
-
-    vip: str = ""
-    service: str = ""
-    ports: str = ""
-    with_: str = ""
-    directories: str = ""
-    image: str = ""
-
-
-@dataclass(frozen=True, slots=True)
 class DirectoriesBody:
     """One directory on each line."""
 
     directories: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class ChangePlanBody:
-    """A change of a module's mirror. The first four have one directory or pattern on each line."""
-
-    add: str = ""
-    drop: str = ""
-    exclude: str = ""
-    include: str = ""
-    image: str = ""
-    with_: str = ""
 
 
 @dataclass(frozen=True, slots=True)

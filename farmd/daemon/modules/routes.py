@@ -5,23 +5,18 @@ from __future__ import annotations
 
 import asyncio
 import re
+from functools import partial
 from ipaddress import ip_address
 
 from starlette.requests import Request
 
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.modules import plan as module_plan
 from farmd.daemon.modules.footprint import InstallationData, installation
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.owners import ParentsData, ids_here, parents_here
-from farmd.daemon.modules.requests import (
-    ChangePlanBody,
-    ChecksBody,
-    CommandBody,
-    DirectoriesBody,
-    MessageBody,
-    OwnerNamesBody,
-    PlanBody,
-    ResourceBody,
-)
+from farmd.daemon.modules.requests import CommandBody, DirectoriesBody, OwnerNamesBody
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.findings.catalogue.api import (
     ACCEPT_NEEDS_ADMIN,
@@ -34,151 +29,194 @@ from farmd.findings.catalogue.api import (
 )
 from farmd.findings.catalogue.footprint import STANDBY_LACKS
 from farmd.findings.finding import Severity
-from farmd.model.answers import DirectoriesData, ModuleFitnessData, Operation, OutputData, PlanData, ProblemData
+from farmd.model.answers import (
+    CatalogueData,
+    DirectoriesData,
+    ModuleFitnessData,
+    Operation,
+    OutputData,
+    PlanData,
+    ProblemData,
+)
 from farmd.model.callers import AccessRole
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.resources import ResourceState
 from farmd.model.rolling import CheckOutcomes
+from farmd.modules import catalogue
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _LONGEST_CHECKS_MS = 600_000
 _SEVERITIES = ("info", "warning", "error")
 
 
-def paths(host: ModuleManager) -> tuple[ApiRoute, ...]:
+def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple[ApiRoute, ...]:
     """All paths of modules."""
 
-    async def command(request: Request, body: CommandBody) -> Operation:
-        verb, accept = str(request.path_params["verb"]), body.accept
-        if accept and not request.state.caller.role.may(AccessRole.ADMIN):
-            raise ACCEPT_NEEDS_ADMIN.error(accept=accept, role=AccessRole.ADMIN)
-        return await host.command(_name(request), verb, body.cause, accept, force=body.force)
+    async def command(request: Request, module: str, verb: str, body: CommandBody) -> Operation:
+        if body.accept and not request.state.caller.role.may(AccessRole.ADMIN):
+            raise ACCEPT_NEEDS_ADMIN.error(accept=body.accept, role=AccessRole.ADMIN)
+        return await host.command(module, verb, body.cause, body.accept, force=body.force)
 
-    async def run_checks(_: Request, body: ChecksBody) -> CheckOutcomes:
-        """Run the checks that decide about clients now, and say what each has seen."""
-        if not 0 <= body.within_ms <= _LONGEST_CHECKS_MS:
+    async def run_checks(*, within_ms: int = 0, modules: list[str] | None = None) -> CheckOutcomes:
+        """Run the checks that decide about clients now, and say what each has seen.
+
+        Failing checks are repeated for `within_ms`. Without `modules`: those that serve shared files.
+        """
+        if not 0 <= within_ms <= _LONGEST_CHECKS_MS:
             span = f"whole number from 0 to {_LONGEST_CHECKS_MS}"
-            raise OUT_OF_RANGE.error(name="within_ms", text=body.within_ms, span=span)
-        names = host.serving_shared_files() if body.modules is None else list(map(str, body.modules))
-        return await host.run_checks(names, body.within_ms / 1000)
+            raise OUT_OF_RANGE.error(name="within_ms", text=within_ms, span=span)
+        names = host.serving_shared_files() if modules is None else list(map(str, modules))
+        return await host.run_checks(names, within_ms / 1000)
 
-    async def set_resource(request: Request, body: ResourceBody) -> Operation:
-        resource, state = body.resource, body.state
+    async def set_resource(module: str, *, resource: str = "", state: str = "") -> Operation:
+        """A script sets the state of a resource."""
         if state not in tuple(ResourceState):
             raise NOT_A_STATE.error(state=repr(state), known=ResourceState)
         if "." not in resource:
             raise NOT_A_RESOURCE.error(resource=repr(resource))
-        return await host.set_resource(_name(request), resource, ResourceState(state))
+        host.supervisor(module).checks.set(resource, ResourceState(state))
+        return Operation(accepted=True, text=f"{resource} is {state}")
 
-    async def say(request: Request, body: MessageBody) -> Operation:
-        severity = body.severity
+    async def say(module: str, *, severity: str = "info", text: str = "") -> Operation:
+        """A script records an event."""
         if severity not in _SEVERITIES:
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
-        return await host.say(_name(request), severity, body.text[:2000])
+        scripts, text = host.supervisor(module).scripts, text[:2000]
+        if severity == "error":
+            scripts.complain(text)
+        host.emit_about(module, f"module.script_{severity}", f"says: {text}")
+        return Operation(accepted=True, text="recorded")
 
-    async def plan(request: Request, body: PlanBody) -> PlanData:
-        return await host.plan(_name(request), _options(body))
+    async def plan(
+        module: str,
+        *,
+        vip: str = "",
+        service: str = "",
+        ports: str = "",
+        with_: str = "",
+        directories: str = "",
+        image: str = "",
+    ) -> PlanData:
+        """What adding a ready module would write. An empty field means: use what is found on this node."""
+        try:
+            ip_address(vip)
+        except ValueError:
+            raise NOT_A_VIP.error(vip=repr(vip)) from None
+        wanted = ReadyOptions(vip, service, _ports(ports), with_, _lines(directories), image)
+        return await module_plan.plan(module, wanted, config, nodes)
 
-    async def plan_change(request: Request, body: ChangePlanBody) -> MirrorChangePlan:
-        add, drop, exclude, include = map(_lines, (body.add, body.drop, body.exclude, body.include))
-        return await host.plan_change(
-            _name(request), MirrorOptions(add, drop, exclude, include, body.image, body.with_)
-        )
+    async def plan_change(
+        module: str,
+        *,
+        add: str = "",
+        drop: str = "",
+        exclude: str = "",
+        include: str = "",
+        image: str = "",
+        with_: str = "",
+    ) -> MirrorChangePlan:
+        """The first four fields have one directory or pattern on each line."""
+        wanted = MirrorOptions(_lines(add), _lines(drop), _lines(exclude), _lines(include), image, with_)
+        return await host.plan_change(module, wanted)
 
-    async def owner_ids(_: Request, body: OwnerNamesBody) -> OwnerIdsData:
+    async def owner_ids(body: OwnerNamesBody) -> OwnerIdsData:
         return await ids_here(_lines(body.users), _lines(body.groups))
 
-    async def parents(_: Request, body: DirectoriesBody) -> ParentsData:
+    async def parents(body: DirectoriesBody) -> ParentsData:
         return await parents_here(_lines(body.directories))
 
-    async def weigh(_: Request, body: DirectoriesBody) -> DirectoriesData:
-        return await host.weigh(_lines(body.directories))
+    async def weigh(body: DirectoriesBody) -> DirectoriesData:
+        return await module_plan.weigh(_lines(body.directories), config.path)
 
-    async def output(request: Request) -> OutputData:
-        query = Query(request, {"run", "offset"})
-        return await host.output(
-            _name(request), request.query_params.get("run", ""), query.number("offset", int, -4096)
-        )
+    async def output(request: Request, module: str) -> OutputData:
+        offset = Query(request, {"run", "offset"}).number("offset", int, -4096)
+        return host.supervisor(module).scripts.output(request.query_params.get("run", ""), offset)
 
     return (
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
-        ApiRoute("/v1/catalogue", "ModuleCatalogue", lambda _: host.catalogue()),
+        ApiRoute("/v1/catalogue", "ModuleCatalogue", partial(_catalogue, host)),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/directory-parents", "DirectoryParents", parents, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/owner-ids", "OwnerIds", owner_ids, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/change-plan", "MirrorChangePlan", plan_change, "POST", ADMIN, is_command=False),
-        ApiRoute("/v1/modules/{module}/change", "MirrorChange", lambda ask: host.change_state(_name(ask))),
-        ApiRoute("/v1/modules/{module}/change", "Operation", lambda ask: host.change(_name(ask)), "POST", ADMIN),
-        ApiRoute("/v1/modules", "ModuleList", lambda _: host.modules()),
-        ApiRoute("/v1/modules/{module}", "Module", lambda request: host.module(_name(request))),
-        ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda ask: host.clients(_name(ask)), least=ADMIN),
-        ApiRoute("/v1/modules/{module}/fitness", "ModuleFitness", lambda request: _fitness(host, request)),
-        ApiRoute("/v1/modules/{module}/agents", "ModuleFitness", lambda request: _agents(host, request)),
-        ApiRoute("/v1/modules/{module}/footprint", "ModuleFootprint", lambda ask: _footprint(host, ask), least=CONTROL),
+        ApiRoute("/v1/modules/{module}/change", "MirrorChange", lambda module: host.change_state(module)),
+        ApiRoute("/v1/modules/{module}/change", "Operation", partial(_change, host), "POST", ADMIN),
+        ApiRoute("/v1/modules", "ModuleList", lambda: host.modules()),
+        ApiRoute("/v1/modules/{module}", "Module", lambda module: host.module(module)),
+        ApiRoute("/v1/modules/{module}/clients", "ModuleClients", lambda module: host.clients(module), least=ADMIN),
+        ApiRoute("/v1/modules/{module}/fitness", "ModuleFitness", partial(_fitness, host)),
+        ApiRoute("/v1/modules/{module}/agents", "ModuleFitness", partial(_agents, host)),
+        ApiRoute("/v1/modules/{module}/footprint", "ModuleFootprint", partial(_footprint, host), least=CONTROL),
+        ApiRoute("/v1/modules/{module}/installation", "ModuleInstallation", partial(_installation, host), least=ADMIN),
         ApiRoute(
-            "/v1/modules/{module}/installation", "ModuleInstallation", lambda ask: _installation(host, ask), least=ADMIN
+            "/v1/modules/{module}/stamp", "ModuleStamp", lambda module: host.trial(module).primary_stamp(), least=ADMIN
         ),
-        ApiRoute(
-            "/v1/modules/{module}/stamp", "ModuleStamp", lambda ask: host.trial(_name(ask)).primary_stamp(), least=ADMIN
-        ),
-        ApiRoute("/v1/modules/{module}/before-update", "Operation", lambda ask: _before_update(host, ask), "POST"),
+        ApiRoute("/v1/modules/{module}/before-update", "Operation", partial(_before_update, host), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/{verb}", "Operation", command, "POST", CONTROL),
     )
 
 
-async def _fitness(host: ModuleManager, request: Request) -> ModuleFitnessData:
-    pair = host.pair(_name(request))
+async def _catalogue(host: ModuleManager) -> CatalogueData:
+    """The ready modules, and which of their applications run here without a module."""
+    entries = catalogue.entries()
+    taken = {unit for supervisor in host.supervisors.values() for unit in supervisor.config.services}
+    here = await catalogue.found_here(taken)
+    modes = {entry.name: entry.mode for entry in entries}
+    return CatalogueData(modules={entry.name: entry.title for entry in entries}, modes=modes, here=here)
+
+
+async def _change(host: ModuleManager, module: str) -> Operation:
+    """Begin to give the module's mirror what its module.toml names."""
+    await host.pair(host.supervisor(module).config.name).change.begin()
+    return Operation(accepted=True, text=f"the mirror of {module} changes as its module.toml says")
+
+
+async def _fitness(host: ModuleManager, module: str) -> ModuleFitnessData:
+    pair = host.pair(module)
     check = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
-    trial = host.trial(_name(request))
+    trial = host.trial(module)
     missing, failure, blocked = await asyncio.gather(check, trial.known_failure(), pair.readiness.blocked_mirror())
-    return ModuleFitnessData(missing=missing or failure or host.agents_unfit(_name(request)), blocked=blocked)
+    return ModuleFitnessData(missing=missing or failure or host.agents_unfit(module), blocked=blocked)
 
 
-async def _agents(host: ModuleManager, request: Request) -> ModuleFitnessData:
+async def _agents(host: ModuleManager, module: str) -> ModuleFitnessData:
     """What the last probes of a standby's agents have found. Unlike `_fitness`, it costs nothing."""
-    return ModuleFitnessData(missing=host.agents_unfit(_name(request)), blocked="")
+    return ModuleFitnessData(missing=host.agents_unfit(module), blocked="")
 
 
-async def _footprint(host: ModuleManager, request: Request) -> dict[str, list[ProblemData]]:
+async def _footprint(host: ModuleManager, module: str) -> dict[str, list[ProblemData]]:
     """What the standby lacks of this primary's application, checked now."""
-    pair = host.pair(_name(request))
+    pair = host.pair(module)
     await pair.footprint.errors()
     problems = (one.as_problem() for one in pair.findings() if any(kind.matches(one) for kind in STANDBY_LACKS))
     return {"problems": [one for one in problems if one["severity"] == Severity.ERROR]}
 
 
-async def _installation(host: ModuleManager, request: Request) -> InstallationData:
-    update = host.pair(name := _name(request)).update
-    return {**await installation(host.supervisors[name].config), "updating": update.is_under_way()}
+async def _installation(host: ModuleManager, module: str) -> InstallationData:
+    update = host.pair(module).update
+    return {**await installation(host.supervisors[module].config), "updating": update.is_under_way()}
 
 
-async def _before_update(host: ModuleManager, request: Request) -> Operation:
+async def _before_update(host: ModuleManager, module: str) -> Operation:
     """dpkg is about to update the module's application on this node: switch over, or refuse."""
-    pair = host.pair(name := _name(request))
+    pair = host.pair(module)
     await pair.update.follow()
     await pair.update.refuse_move(await pair.footprint.standby_installation(), pair.peer)
-    return await host.command(name, "swap", "its package is updated")
+    return await host.command(module, "swap", "its package is updated")
 
 
-def _options(body: PlanBody) -> ReadyOptions:
-    try:
-        ip_address(body.vip)
-    except ValueError:
-        raise NOT_A_VIP.error(vip=repr(body.vip)) from None
-    ports = tuple(f"{one}/tcp" if one.isdecimal() else one for one in body.ports.split())
-    if wrong := [one for one in ports if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", one)]:
-        raise NOT_A_PORT.error(port=repr(wrong[0]))
-    return ReadyOptions(body.vip, body.service, ports, body.with_, _lines(body.directories), body.image)
+def _ports(text: str) -> tuple[str, ...]:
+    ports = tuple(f"{word}/tcp" if word.isdecimal() else word for word in text.split())
+    for port in ports:
+        if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", port):
+            raise NOT_A_PORT.error(port=repr(port))
+    return ports
 
 
 def _lines(text: str) -> tuple[str, ...]:
     return tuple(filter(None, text.split("\n")))
-
-
-def _name(request: Request) -> str:
-    return str(request.path_params["module"])

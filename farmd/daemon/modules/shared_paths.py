@@ -81,15 +81,6 @@ class SyncBody:
     prefers_turns: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class SteerBody:
-    """`switch` or `revert` a node, or `commit` or `abort`."""
-
-    command: str
-    node: str = ""
-    cause: str = ""
-
-
 class SharedPaths(Controller):
     """A node without shared paths has one too, to end what an earlier configuration has left."""
 
@@ -252,7 +243,7 @@ class SharedPaths(Controller):
 
     # -- the API ----------------------------------------------------------------------------------------------------
 
-    async def _get(self, request: Request) -> SyncData:
+    async def _get(self) -> SyncData:
         """This node's shared paths, with their versions and what was changed here."""
         if self._settings.shared:
             with suppress(FarmError):  # Without an engine, the last answer has to do.
@@ -270,7 +261,7 @@ class SharedPaths(Controller):
         answer = await call.send(self._process.ask, within_s=_ANSWER_S * self._config.timing.slack)
         return {key: value for key, value in answer.items() if key != "n"}
 
-    async def _begin(self, request: Request, body: SyncBody) -> Mapping[str, Any]:
+    async def _begin(self, body: SyncBody) -> Mapping[str, Any]:
         """Begin to publish, deploy, compare, roll back or discard. Ask for the job until it is over."""
         accept = [str(word) for word in body.accept or ()]
         for name, words, known in (("action", [body.action], _ACTIONS), ("accept", accept, _LOSSES)):
@@ -284,19 +275,18 @@ class SharedPaths(Controller):
         asked = replace(asked, owner=body.owner, roll=body.roll, prefers_turns=body.prefers_turns)
         return await self._ask(calls.BeginSyncJob(body.action, asked))
 
-    async def _job(self, request: Request) -> Mapping[str, Any]:
+    async def _job(self, request: Request, job: str) -> Mapping[str, Any]:
         """A job's steps after the first `after`. Waits up to a second for one."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
-        return await self._ask(calls.GetSyncJob(request.path_params["job"], after))
+        return await self._ask(calls.GetSyncJob(job, after))
 
-    async def _steer(self, request: Request, body: SteerBody) -> Mapping[str, Any]:
+    async def _steer(self, job: str, *, command: str, node: str = "", cause: str = "") -> Mapping[str, Any]:
         """Give a prepared deployment its next command. It goes back by itself if nobody asks for its job."""
-        if body.command not in calls.STEERING:
-            raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(body.command), known=calls.STEERING)
-        job = request.path_params["job"]
-        return await self._ask(calls.SteerSyncJob(job, body.command, body.node, body.cause[:_LONGEST_CAUSE]))
+        if command not in calls.STEERING:
+            raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(command), known=calls.STEERING)
+        return await self._ask(calls.SteerSyncJob(job, command, node, cause[:_LONGEST_CAUSE]))
 
-    async def _history(self, request: Request) -> Mapping[str, Any]:
+    async def _history(self) -> Mapping[str, Any]:
         """The versions that this node can go back to."""
         return await self._ask(calls.GetSyncHistory())
 

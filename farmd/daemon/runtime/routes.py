@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import MISSING, dataclass, fields
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from dataclasses import MISSING, dataclass, fields, make_dataclass
 from functools import cache
+from inspect import Parameter, signature
 from math import inf
-from typing import Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, NamedTuple, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -87,9 +88,12 @@ def fields_of(shape: type) -> list[BodyField]:
     return found
 
 
-async def read_body(request: Request, shape: type[_T]) -> _T:
-    """The request's body as the dataclass `shape`, whose `MOST_BYTES` may raise the limit. Raises BadRequest."""
-    declared = fields_of(shape)
+async def read_body(request: Request, shape: type[_T], only: Collection[str] | None = None) -> _T:
+    """The request's body as the dataclass `shape`, whose `MOST_BYTES` may raise the limit. Raises BadRequest.
+
+    With `only`, all other fields are refused.
+    """
+    declared = [field for field in fields_of(shape) if only is None or field.key in only]
     known = {one.key for one in declared}
     given = await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
     for name in given:
@@ -132,11 +136,14 @@ class ApiRoute:
     """A path of the API: `answer` returns the data for the envelope or raises FarmError."""
 
     path: str
-    """Such as `/v1/mirrors/{name}`; the request has `path_params["name"]`."""
+    """Such as `/v1/mirrors/{name}`."""
     kind: str
     answer: Callable[..., Awaitable[Mapping[str, Any] | Response]]
-    """Gets the request, whose caller is in `request.state.caller`. If it has a parameter `body`, the dataclass in that
-    annotation declares the JSON body, and it gets that, too. A Response goes out as it is, without an envelope."""
+    """Its signature declares the request, as in `async def drain(member: str, *, force: bool = False)`.
+
+    A parameter that the path names gets that part of it. Keyword-only parameters are the fields of the JSON body; or a
+    parameter `body` gets them as its dataclass. Any other gets the request, whose caller is in `request.state.caller`.
+    A Response goes out as it is, without an envelope."""
     method: str = "GET"
     least: AccessRole | None = None
     """The least role that may call it; None: `monitor` for a GET, else `admin`."""
@@ -150,9 +157,13 @@ class ApiRoute:
 
     async def call(self, request: Request) -> Mapping[str, Any] | Response:
         """Check the request's body, and answer."""
-        if self.body is None:
-            return await self.answer(request)
-        return await self.answer(request, await read_body(request, self.body))
+        body: Any = None if self.body is None else await read_body(request, self.body)
+        named = {**request.path_params, "body": body}
+        arguments = {}
+        for name, parameter in signature(self.answer).parameters.items():
+            is_field = parameter.kind is Parameter.KEYWORD_ONLY
+            arguments[name] = getattr(body, name) if is_field else named.get(name, request)
+        return await self.answer(**arguments)
 
     @property
     def role(self) -> AccessRole:
@@ -162,4 +173,12 @@ class ApiRoute:
 
 @cache
 def _body_of(answer: Callable[..., object]) -> type | None:
-    return get_type_hints(answer)["body"] if "body" in getattr(answer, "__annotations__", ()) else None
+    declared = []
+    for name, parameter in signature(answer).parameters.items():
+        if name == "body":
+            return cast(type, get_type_hints(answer)[name])
+        if parameter.kind is Parameter.KEYWORD_ONLY:
+            default = MISSING if parameter.default is Parameter.empty else parameter.default
+            declared.append((name, get_type_hints(answer)[name], default))
+    # No repr: it may hold a password.
+    return make_dataclass("Body", declared, kw_only=True, repr=False) if declared else None

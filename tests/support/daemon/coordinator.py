@@ -23,7 +23,7 @@ from farmd.daemon.changes.coordinator import ChangeCoordinator
 from farmd.daemon.changes.former_ports import two_databases
 from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.routes import ConfigurationRoutes
-from farmd.daemon.membership.join import ClusterAdmission, InviteBody, JoinBody
+from farmd.daemon.membership.join import ClusterAdmission
 from farmd.joining.token import JoinToken
 from farmd.model.rules import Address
 from farmd.revisions.files import ClusterFiles
@@ -145,9 +145,9 @@ class Newcomer:
         self.admission: Any = ClusterAdmission(self.keeper, config, lambda *_: None)
 
     async def join(self, **how: Any) -> None:
-        invited = await self.admission._invite(None, InviteBody(**how))
+        invited = await self.admission._invite(**how)
         new = {"name": "new", "address": "192.0.2.40", "version": __version__}
-        await self.admission._join(None, JoinBody(JoinToken.parse(invited["token"]).secret.hex(), **new))
+        await self.admission._join(secret=JoinToken.parse(invited["token"]).secret.hex(), **new)
 
 
 def fill_disk(monkeypatch: pytest.MonkeyPatch, keeper: ChangeCoordinator) -> None:

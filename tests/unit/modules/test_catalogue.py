@@ -312,7 +312,7 @@ def test_a_web_server_with_both_usual_ports_gets_a_check_for_each(vip: str, monk
 
 
 def test_a_port_without_a_protocol_is_tcp() -> None:
-    assert routes._options(routes.PlanBody(vip="192.0.2.100", ports="8000 53/udp")).ports == ("8000/tcp", "53/udp")
+    assert routes._ports("8000 53/udp") == ("8000/tcp", "53/udp")
 
 
 @pytest.mark.parametrize(("has", "why"), [("db", "it exists already"), ("other", "node2 does not answer")])

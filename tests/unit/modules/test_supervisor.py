@@ -257,7 +257,7 @@ async def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatc
         if (error := tries.pop(0)) is not None:
             raise error
 
-    host = cast(ModuleManager, SimpleNamespace(_emit_about=lambda name, kind, text, **_: told.append(text)))
+    host = cast(ModuleManager, SimpleNamespace(emit_about=lambda name, kind, text, **_: told.append(text)))
     await ModuleManager._insist(host, supervisor, begin)
     assert (tries, len(told), supervisor.wait_reason) == ([], 2, "")
     assert ["a fault" in text for text in obstacles] == [False, True, False]

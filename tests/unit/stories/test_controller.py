@@ -85,7 +85,7 @@ class Node:
 
     def get(self, path, **parameters):
         (route,) = (one for one in self.controller.routes if one.path == path)
-        return asyncio.run(route.answer(Request({"type": "http", "query_string": b"", "path_params": parameters})))
+        return asyncio.run(route.call(Request({"type": "http", "query_string": b"", "path_params": parameters})))
 
     def story(self, ident):
         return self.get("/v1/stories/{story}", story=ident)

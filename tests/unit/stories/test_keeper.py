@@ -66,7 +66,7 @@ class Keepers:
             raise NO_SUCH_PATH.error(method=method, path=path)
         (route,) = (route for route in self.keepers[node].routes if route.path == path)
         given = [route.body(**json.loads(json.dumps(body)))] if route.body else []
-        return SimpleNamespace(data=await route.answer(None, *given))
+        return SimpleNamespace(data=await route.answer(*given))
 
     async def run(self, seconds):
         for _ in range(seconds // 5):

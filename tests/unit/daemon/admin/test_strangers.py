@@ -208,7 +208,7 @@ async def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
         known.accounts = accounts.changed(known.accounts, role, role, kept)
         headers[role] = authenticator.header(authenticator.token_text(role, token))
 
-    app, stale = api_of(tmp_path, routes.paths(Desk()), known), b'{"accept": "stale"}'  # type: ignore[arg-type]
+    app, stale = api_of(tmp_path, routes.paths(Desk(), None, None), known), b'{"accept": "stale"}'  # type: ignore[arg-type]
     found = []
     for path, gives_up in (("/v1/modules/db/prim", stale), ("/v1/members/node2/ready", b'{"alone": true}')):
         asked = ((AccessRole.CONTROL, b""), (AccessRole.CONTROL, gives_up), (AccessRole.ADMIN, gives_up))
