@@ -6,7 +6,6 @@ from __future__ import annotations
 import os
 import signal
 import time
-from pathlib import Path
 
 import pytest
 
@@ -15,11 +14,9 @@ from farmd.doctor import timing
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
-from tests.lab.builds import ROOT, previous_release, started_from, upgrade
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import file_of, replaced, rewrite
-from tests.released import recordings
-from tests.support.lab.apply import NODES, PATIENCE_S, ctl
+from tests.support.lab.apply import PATIENCE_S, ctl
 from tests.support.lab.faults import part_pid
 from tests.support.lab.reload import nobody_notices
 
@@ -37,18 +34,6 @@ def stop_farmd(farm: Farm, node: str) -> None:
     farm.lab.stop(node)
     namespace = farm.lab.plan.host(node).namespace
     farm.wait("it has ended", lambda: all(one.part is not ProcessRole.DAEMON for one in netns.processes(namespace)))
-
-
-@pytest.mark.rotates(1, group="refusals")
-def test_a_new_timing_waits_for_a_server_whose_release_is_unknown(farm: Farm) -> None:
-    before = file_of(farm, "node1").read_text()
-    stop_farmd(farm, "node3")
-    rewrite(farm, ["node1"], replaced('timing = "default"', OWN))
-    refused = ctl(farm, "node1", "apply")
-    file_of(farm, "node1").write_text(before)
-    farm.lab.start("node3")
-    farm.wait_serving(NODES, seconds=PATIENCE_S)
-    assert "timing-needs-all" in refused.stderr
 
 
 @pytest.mark.real_time
@@ -88,13 +73,3 @@ def test_the_fastest_timing_comes_into_force(farm: Farm) -> None:
     applied = ctl(farm, "node1", "apply")
     assert applied.returncode == 0, applied.stderr
     farm.wait("node2 has a short lease", lambda: 0 < farm.status("node2")["lease"]["left_seconds"] <= 0.06)
-
-
-@pytest.mark.long
-@pytest.mark.rotates(1, group="refusals")
-def test_a_new_timing_is_refused_beside_a_release_that_cannot_read_it(make_farm: MakeFarm, tmp_path: Path) -> None:
-    with started_from(previous_release(tmp_path, recordings.FORMAT_2)):
-        farm = make_farm(console=True, balance=False)
-    upgrade(farm, "node1", ROOT)
-    rewrite(farm, ["node1"], replaced('timing = "default"', OWN))
-    assert "timing-needs-upgrade" in ctl(farm, "node1", "apply").stderr

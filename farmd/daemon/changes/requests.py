@@ -91,7 +91,7 @@ class LockBody(_WithFiles):
     new_mirrors: Annotated[str, SPARSE] = ""
     """The modules that get a new mirror on this server, one a line."""
     has_new_timing: Annotated[bool, SPARSE] = False
-    """Release 80bd2e1d could not read the revision's timing. It refuses this field, which tells it apart."""
+    """Ignored. Nodes up to release 8c51dd8b send it."""
 
 
 @dataclass(frozen=True)

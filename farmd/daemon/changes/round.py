@@ -15,12 +15,10 @@ from typing import Any
 from farmd.base.clock import boot_ns
 from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.net.codec import to_json
-from farmd.config.farm.values import TIMINGS, FarmConfig, Member
+from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
 from farmd.daemon.changes.requests import LockBody, TakeBody
-from farmd.findings.catalogue.api import PEER_TOO_OLD
-from farmd.findings.catalogue.timing import TIMING_NEEDS_ALL, TIMING_NEEDS_UPGRADE
 from farmd.findings.finding import reworded
 from farmd.model.nodes import NodeId
 from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
@@ -31,8 +29,6 @@ LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "
 _TRIES = 10
 _RETRY_S = 1.0
 _AWAY = (PeerError, DaemonUnreachable, TimedOut)
-_OLD_TIMINGS = [TIMINGS[name] for name in ("default", "fast", "slow")]
-"""All that release 80bd2e1d knows."""
 
 AskServer = Callable[[Member, str, Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
 """POSTs to another server's API and returns the answer's data. Raises FarmError; `_AWAY` if the server is away."""
@@ -58,8 +54,6 @@ class ChangeRound:
         stay = {member.id for member in after.members}
         # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
         self._asked = [member for member in before.members if member.id in stay]
-        # Once the cluster has another timing, all its servers are known to be new enough.
-        self._has_new_timing = before.timing in _OLD_TIMINGS and after.timing not in _OLD_TIMINGS
         self.took: set[NodeId] = set()
         """The servers that have taken the revision."""
         self.failures: list[str] = []
@@ -76,19 +70,13 @@ class ChangeRound:
             return agreed
         for _ in range(_TRIES):
             absent = absent_from_new_pairs(self._before, self._after, agreed)
-            is_enough = has_majority(self._before.voters, agreed) and not absent and not self._maybe_old(agreed)
+            is_enough = has_majority(self._before.voters, agreed) and not absent
             if is_enough or boot_ns() > until_ns:
                 break
             await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
             agreed |= await self._get_locks([one for one in self._asked if one.id not in agreed], old)
         await check_reached(self._before, self._asked, agreed, heard)
-        if names := self._maybe_old(agreed):
-            raise TIMING_NEEDS_ALL.error(names=names)
         return agreed
-
-    def _maybe_old(self, agreed: Collection[NodeId]) -> list[str]:
-        """The servers that have not shown that they could follow a new timing."""
-        return [member.name for member in self._asked if self._has_new_timing and member.id not in agreed]
 
     async def spread(
         self, agreed: Collection[NodeId], content: MirrorContent, take_here: Callable[[Revision, str], None]
@@ -130,7 +118,7 @@ class ChangeRound:
         changes, one wins.
         """
         agreed: set[NodeId] = set()
-        question = LockBody(self._new.pack(), list(old.rank), ends=False, has_new_timing=self._has_new_timing)
+        question = LockBody(self._new.pack(), list(old.rank), ends=False)
 
         async def ask(member: Member) -> None:
             with suppress(*_AWAY):
@@ -157,8 +145,6 @@ class ChangeRound:
         except _AWAY:
             raise
         except FarmError as error:  # Add the server's name, so that people know where to fix it.
-            if self._has_new_timing and PEER_TOO_OLD.matches(error):
-                raise TIMING_NEEDS_UPGRADE.error(node=member.name) from error
             raise reworded(error, subject=f"{member.name}: {error.subject}") from error
 
     async def _give(self, member: Member, begins: str) -> str:

@@ -46,7 +46,7 @@ def _longest(by_day_ns: Mapping[date, int]) -> PauseData:
 
 
 class PauseHistory(Controller):
-    """An engine of release 80bd2e1d reports no pauses; `status` then has no entry."""
+    """Collects the engine's pauses, and shows the longest ones in `status`."""
 
     name = "timing"
     every_s = 10.0

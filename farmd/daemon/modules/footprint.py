@@ -133,7 +133,7 @@ class FootprintMonitor(Controller):
         return sorted([*self._here, *self._there], key=lambda one: one.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
-        """What the other node has; None if it does not say, as one of release 80bd2e1d does not."""
+        """What the other node has; None if it does not say."""
         with suppress(FarmError):
             path = f"{module_path(self._config.name)}/installation"
             return cast(InstallationData, (await self._nodes.call(self._peer, "GET", path, within_s=_ASK_S)).data)

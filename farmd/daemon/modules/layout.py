@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from farmd.base.errors import BadRequest, FarmError, reason_and_file
+from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, MirrorConfig, as_text, load
@@ -31,7 +31,6 @@ from farmd.daemon.modules.owners import copy_parents
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.mirror_changes import (
-    CHANGE_NEEDS_NEW_AGENT,
     DIRECTORY_NOT_YET_MIRRORED,
     IMAGE_NOT_GROWN,
     LAYOUT_NOT_IN_FORCE,
@@ -137,10 +136,7 @@ class MirrorChange:
         self._note(status)
         self._is_grown, self._growth_failure, self._next_try_s = False, "", 0.0
         if self._in_force != self._layout:
-            try:
-                await self._mirrors.command(self._name, "check-change")
-            except BadRequest:  # The agent is of release 80bd2e1d.
-                raise CHANGE_NEEDS_NEW_AGENT.error(module=self._name) from None
+            await self._mirrors.command(self._name, "check-change")
             self._failure, self._is_commanded = "", True
         self._wake()
 
@@ -233,15 +229,12 @@ class MirrorChange:
         size_bytes = self._wanted.image_bytes
         try:
             await self._mirrors.command(self._name, "grow", VerbOptions(image_bytes=size_bytes))
-        except BadRequest:  # The agent is of release 80bd2e1d.
-            self._growth_failure = str(CHANGE_NEEDS_NEW_AGENT(module=self._name)) if had_bytes < size_bytes else ""
         except FarmError as error:
             # A promotion that has not mounted the image yet is no failure: the next step tries again.
             self._growth_failure = "" if MIRROR_NOT_PRIMARY.matches(error) else reason_and_file(error)
             self._next_try_s = time.monotonic() + (_AGAIN_S if self._growth_failure else 0.0)
             return
-        else:
-            self._growth_failure = ""
-            if had_bytes < size_bytes:
-                self._emit("module.mirror_changed", f"has an image of {in_bytes(size_bytes)} from now on")
+        self._growth_failure = ""
+        if had_bytes < size_bytes:
+            self._emit("module.mirror_changed", f"has an image of {in_bytes(size_bytes)} from now on")
         self._is_grown = True

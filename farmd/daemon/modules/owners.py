@@ -95,7 +95,7 @@ async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str
     try:
         body = to_json(OwnerNamesBody("\n".join(users), "\n".join(groups)))
         there = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
-    except FarmError:  # It is away, or of release 80bd2e1d. As standby it reports a number that differs.
+    except FarmError:  # It is away. As standby it reports a number that differs.
         names = listed(sorted({*users, *groups}))
         note = f"farmd could not find out which ids {standby} has for {names}. If they differ, `farmctl status` says so"
         return OwnerIds(notes=[note], is_known=False)

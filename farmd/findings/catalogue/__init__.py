@@ -5,7 +5,31 @@ from __future__ import annotations
 
 from functools import cache
 
-from farmd.findings.finding import FindingKind
+from farmd.findings.finding import FindingKind, refusal
+
+_RETIRED = (
+    refusal(
+        "timing-needs-upgrade",
+        "the new timing",
+        "{node} runs an older release, which knows only the timings default, fast and slow",
+        "Upgrade all nodes with `farmctl upgrade`, then apply the change again",
+        runbook="upgrade",
+    ),
+    refusal(
+        "timing-needs-all",
+        "the new timing",
+        "farmd does not answer on {names}, so it may be of an older release, which could not follow",
+        "Bring all nodes back or remove them, or use one of the timings default, fast and slow",
+        runbook="config-stuck",
+    ),
+    refusal(
+        "change-needs-new-agent",
+        "module {module}",
+        "its mirror still runs the code of an earlier release",
+        "Run `farmctl upgrade`, or reboot one node at a time. Then run `farmctl module change {module}`",
+    ),
+)
+"""Only nodes up to release 8c51dd8b raise these. `farmctl help` still explains their codes."""
 
 
 @cache
@@ -14,7 +38,7 @@ def kinds_by_code() -> dict[str, list[FindingKind]]:
     from importlib import import_module
     from pkgutil import iter_modules  # Slow to import, and `farmctl status` needs only single files.
 
-    found: dict[str, list[FindingKind]] = {}
+    found = {kind.code: [kind] for kind in _RETIRED}
     for file in iter_modules(__path__):
         for kind in vars(import_module(f"{__name__}.{file.name}")).values():
             if isinstance(kind, FindingKind) and kind not in found.setdefault(kind.code, []):

@@ -46,12 +46,6 @@ CHANGE_NEEDS_ARBITER = refusal(
     "See `farmctl status`, and bring the voters or the tiebreaker back",
     runbook="tiebreaker-down",
 )
-CHANGE_NEEDS_NEW_AGENT = refusal(
-    "change-needs-new-agent",
-    _MODULE,
-    "its mirror still runs the code of an earlier release",
-    f"Run `farmctl upgrade`, or reboot one node at a time. Then run {_AGAIN}",
-)
 
 DIRECTORY_IS_ANOTHER = refusal(
     "change-finds-other-directory",
