@@ -102,13 +102,13 @@ def _directory(session: Session) -> Path | None:
 
 
 def _add_module(session: Session, yes: bool) -> None:
-    from farmd.cli.module.install import TerminalOperator
+    from farmd.cli.module.install import terminal_operator
     from farmd.config.farm import reader
     from farmd.config.module.sharing import certbot_module
     from farmd.config.toml_text import tables
     from farmd.operations.module_add import NewModule, add_module
 
-    config, operator = reader.load(DEFAULT_CONFIG), TerminalOperator(session, yes)
+    config, operator = reader.load(DEFAULT_CONFIG), terminal_operator(session, yes)
     if any(one.certbot for one in config.shared):
         return
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]

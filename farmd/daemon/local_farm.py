@@ -10,6 +10,7 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.calls import TakePauses
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
 from farmd.config.farm.values import FarmConfig, Profile
@@ -159,7 +160,7 @@ class LocalFarm:
         if (mirrors := self._modules.mirrors) is not None:
             daemon.add(MirrorRenewal(config.me.name, mirrors, self._modules, nodes, emit))
         daemon.add(ConnectionHistory(config, engine.report))
-        daemon.add(PauseHistory(config, engine.take_pauses))
+        daemon.add(PauseHistory(config, lambda: engine.call(TakePauses())))
         self._votes: TiebreakerController | None = None
         if configs.current.engine_config.settings.tiebreaker and config.me.role is Role.NODE:
             change = StoreChange(configs, engine.report)

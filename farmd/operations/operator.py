@@ -3,32 +3,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
 
 from farmd.model.rules import Affinity
 
 
-class Operator(Protocol):
+@dataclass(frozen=True, slots=True)
+class Operator:
     """The person who started an operation."""
 
-    @property
-    def yes(self) -> bool:
-        """Whether they have agreed beforehand."""
-
-    @property
-    def is_present(self) -> bool:
-        """Whether they could answer a question."""
-
-    def agree(self, question: str, *, default: bool = False) -> None:
-        """Returns only if they say yes."""
-
-    def choose_affinity(self) -> Affinity | None:
-        """Ask whether the site keeps sessions on its nodes. None if they cannot be asked, or do not want to be."""
-
-    def offer_mirror_port(self, nodes: Sequence[str], port: int) -> None:
-        """Offer to open a mirror's port in the firewalls of its two nodes."""
-
-    def offer_module_ports(self, config: Path, name: str) -> None:
-        """Offer to open the ports of the module `name`, whose files lie beside `config`."""
+    yes: bool
+    """They have agreed beforehand."""
+    is_present: bool
+    """They could answer a question."""
+    agree: Callable[..., None]
+    """Takes a question, and perhaps a `default`. Returns only if they say yes."""
+    choose_affinity: Callable[[], Affinity | None]
+    """Asks whether the site keeps sessions on its nodes. None if they cannot be asked, or do not want to be."""
+    offer_mirror_port: Callable[[Sequence[str], int], None]
+    """Offers to open a mirror's port in the firewalls of its two nodes."""
+    offer_module_ports: Callable[[Path, str], None]
+    """Offers to open the ports of a module. Takes the farm.toml beside which it lies, and its name."""

@@ -82,9 +82,9 @@ class OperationRecord:
         """Empty if the operation never ran."""
         steps: list[StepData] = []
         with suppress(ValueError):  # The last line is still being written, or a power cut has damaged it.
-            for line in _text_of(steps_file(output)).splitlines():
+            for line in text_in(steps_file(output)).splitlines():
                 steps.append(json.loads(line))
-        text = _text_of(output)  # It is written first, so it is read last.
+        text = text_in(output)  # It is written first, so it is read last.
         # A step that the output lacks is from an earlier run: this one has not begun to write yet.
         return cls(text, steps if all(one["text"] in text for one in steps) else [])
 
@@ -94,7 +94,8 @@ class OperationRecord:
         return next((one for one in reversed(self.steps) if one["outcome"]), None)
 
 
-def _text_of(file: Path) -> str:
+def text_in(file: Path) -> str:
+    """What a process has written into a file so far; "" if it cannot be read."""
     try:
         return file.read_text(encoding="utf-8", errors="replace")
     except OSError:

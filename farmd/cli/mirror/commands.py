@@ -333,7 +333,7 @@ def resync(
             return True
         _check_resync(name, data)
         if data["trouble"] != warned and (warned := data["trouble"]):
-            _clear_progress(session)
+            _progress(session, None)
             warn([warned])
         peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
         if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
@@ -364,7 +364,7 @@ def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: f
     try:
         return run(wait(probe, within_s, every_s=_POLL_S, ignores=()))
     finally:
-        _clear_progress(session)
+        _progress(session, None)
 
 
 @with_state
@@ -436,13 +436,8 @@ def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> No
     session.show(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
 
 
-def _progress(session: Session, data: dict[str, Any]) -> None:
-    if session.json or not sys.stderr.isatty():
-        return
-    sys.stderr.write("\r\x1b[K" + bar(data))
-    sys.stderr.flush()
-
-
-def _clear_progress(session: Session) -> None:
+def _progress(session: Session, data: dict[str, Any] | None) -> None:
+    """Draw the line of progress for a mirror's status; without one, clear it."""
     if not session.json and sys.stderr.isatty():
-        sys.stderr.write("\r\x1b[K")
+        sys.stderr.write("\r\x1b[K" + (bar(data) if data else ""))
+        sys.stderr.flush()

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.module.install import ConfigOption, TerminalOperator
+from farmd.cli.module.install import ConfigOption, terminal_operator
 from farmd.cli.session import Session, verb
 from farmd.model.module_options import MirrorOptions
 
@@ -46,4 +46,4 @@ def change(
     wanted = MirrorOptions(
         tuple(add or ()), tuple(drop or ()), tuple(exclude or ()), tuple(include or ()), image, other
     )
-    session.follow(change_mirror(session, config, module, wanted, TerminalOperator(session, yes)))
+    session.follow(change_mirror(session, config, module, wanted, terminal_operator(session, yes)))

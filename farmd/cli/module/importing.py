@@ -18,7 +18,7 @@ import typer
 from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
-from farmd.cli.module.install import TerminalOperator
+from farmd.cli.module.install import terminal_operator
 from farmd.cli.options import ConfigOption, YesOption, agree
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
@@ -113,7 +113,7 @@ def take_over(
     from farmd.operations.progress import Progress, done
 
     wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _ports(added), _ports(ignored))
-    operator = TerminalOperator(session, yes)
+    operator = terminal_operator(session, yes)
     if not force:
         _refuse_foreign_networks(folder)
 
@@ -145,17 +145,12 @@ def rehearse(
     Each move ends the VIP's connections, and runs its hooks.
     """
     from farmd.operations import from_keepalived, rehearsal
-    from farmd.operations.progress import done
 
     wanted = from_keepalived.TakeOverOptions(folder, added=_ports(added), ignored=_ports(ignored))
     survey = from_keepalived.floating_survey(session, config, wanted)
     if survey.modules and not yes:
         agree(rehearsal.QUESTION)
-
-    def steps() -> Steps[None]:
-        yield done((yield from rehearsal.rehearse(survey)))
-
-    session.follow(steps())
+    session.done(session.follow(rehearsal.rehearse(survey)))
 
 
 def _wants(question: str) -> bool:

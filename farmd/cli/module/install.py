@@ -5,8 +5,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -23,7 +22,7 @@ from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config import spellings
 from farmd.model.module_options import ReadyOptions
-from farmd.model.rules import Affinity
+from farmd.operations.operator import Operator
 
 if TYPE_CHECKING:
     from farmd.findings.finding import Finding
@@ -78,33 +77,16 @@ ImageOption = Annotated[
 ]
 
 
-@dataclass(frozen=True, slots=True)
-class TerminalOperator:
-    """Implements `Operator` with questions at the terminal."""
-
-    session: Session
-    yes: bool
-
-    @property
-    def is_present(self) -> bool:
-        """Whether there is a terminal."""
-        return sys.stdin.isatty()
-
-    def agree(self, question: str, *, default: bool = False) -> None:
-        """Raises typer.Abort at a no."""
-        agree(question, default=default)
-
-    def choose_affinity(self) -> Affinity | None:
-        """Ask only at a terminal."""
-        return ask_affinity(self.session, yes=self.yes)
-
-    def offer_mirror_port(self, nodes: Sequence[str], port: int) -> None:
-        """Ask only if a firewall closes it."""
-        offer_for_mirror(self.session, nodes, port, yes=self.yes)
-
-    def offer_module_ports(self, config: Path, name: str) -> None:
-        """Ask only if a firewall closes one."""
-        offer_for_module(self.session, config, name, yes=self.yes)
+def terminal_operator(session: Session, yes: bool) -> Operator:
+    """Return the person at this terminal."""
+    return Operator(
+        yes=yes,
+        is_present=sys.stdin is not None and sys.stdin.isatty(),
+        agree=agree,
+        choose_affinity=partial(ask_affinity, session, yes=yes),
+        offer_mirror_port=partial(offer_for_mirror, session, yes=yes),
+        offer_module_ports=partial(offer_for_module, session, yes=yes),
+    )
 
 
 @verb()
@@ -203,7 +185,7 @@ def add(
     request = NewModule(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)
     )
-    session.follow(add_module(session, config, request, TerminalOperator(session, yes)))
+    session.follow(add_module(session, config, request, terminal_operator(session, yes)))
 
 
 @verb()
@@ -217,7 +199,7 @@ def remove(
     """
     from farmd.operations.module_remove import remove_module
 
-    session.follow(remove_module(session, config, module, TerminalOperator(session, yes)))
+    session.follow(remove_module(session, config, module, terminal_operator(session, yes)))
 
 
 def show_ready(session: Session) -> None:

@@ -7,9 +7,8 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf
-from threading import Thread
 from typing import Any
 
 from farmd.base.clock import utc_text
@@ -18,6 +17,7 @@ from farmd.client import Client
 from farmd.console.seen import Seen
 from farmd.console.views.events import EventLine, latest
 from farmd.model.answers import BusyClientData, EventData
+from farmd.operations.progress import in_thread
 from farmd.traffic.history import STEPS_S, ClusterHistory
 
 GRAPH_POINTS = 60
@@ -109,11 +109,8 @@ class TopPoller:
                     gaps.append(f"the clients of {node} are missing: {error.cause}")
 
         # Not a pool: Python would wait for its threads when the person quits.
-        threads = [Thread(target=ask, args=(node,), daemon=True) for node in statuses]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        for _, outcome in [in_thread(partial(ask, node)) for node in statuses]:
+            outcome.result()
         seen = Seen(here.node, here.generated_at, here.data, others, dict(self._events))
         return TopReading(seen, self._history, sorted(gaps), _busiest(samples) if with_clients else None)
 

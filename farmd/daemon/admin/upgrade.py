@@ -34,7 +34,7 @@ from farmd.host import command, systemd
 from farmd.host.launch import Launcher
 from farmd.install import layout, package
 from farmd.install.layout import Kind
-from farmd.operations.record import OperationRecord
+from farmd.operations.record import OperationRecord, text_in
 
 _SCRIPT = layout.HOME / "upgrade-server"
 _SUMS = Path("/var/lib/dpkg/info/farmd.md5sums")
@@ -104,18 +104,12 @@ class PackageUpgrade(Controller):
             "kind": layout.installed_kind() or "",
             "architecture": platform.machine(),
             "runs": systemd.present() and (await systemd.show(UNIT)).runs,
-            "state": self._said("state"),
+            "state": text_in(self._folder / "state").strip(),
             "state_age_s": self._state_age_s(),
             "of_all": record.text.strip(),
             "steps": record.steps,
             "of_all_at": self._progress_changed_at(),
         }
-
-    def _said(self, name: str) -> str:
-        try:
-            return (self._folder / name).read_text(errors="replace").strip()
-        except OSError:
-            return ""
 
     def _state_age_s(self) -> int:
         try:

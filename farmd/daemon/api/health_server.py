@@ -110,19 +110,16 @@ class HealthServer:
         self._server = HttpServer(self._serve, self._socket, LIMITS)
         await self._server.start()
 
-    async def close(self) -> None:
-        """Answer the requests that are here, if that takes only a moment, and stop listening."""
-        if self._server is not None:
-            await self._server.stop()
-        if self._socket is not None:
-            self._socket.close()
+    async def close(self, *, hands_over: bool = False) -> None:
+        """Answer the requests that are here, if that takes only a moment, and stop listening.
 
-    async def hand_over(self) -> None:
-        """Pass the socket to the restarted daemon. Requests queue up in it meanwhile."""
+        `hands_over`: pass the socket to the restarted daemon. Requests queue up in it meanwhile.
+        """
         if self._server is not None:
             await self._server.stop()
         if self._socket is not None:
-            pass_on(_SOCKET, self._socket)
+            if hands_over:
+                pass_on(_SOCKET, self._socket)
             self._socket.close()
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -52,7 +52,7 @@ class MonitoringPorts(Controller):
         """Close the ports. The socket of the health URLs is left to the program that a reload starts."""
         self._has_ended = True
         if self._health is not None:
-            await (self._health.hand_over() if ending is Ending.RELOAD else self._health.close())
+            await self._health.close(hands_over=ending is Ending.RELOAD)
         if self._metrics is not None:
             await self._metrics.stop()
 

@@ -382,10 +382,9 @@ class Mirrors(Controller):
             await asyncio.sleep(_POLL_S)
         log.unlink(missing_ok=True)
         if (folder / FILE).exists():
-            for (
-                each
-            ) in config.directories:  # If a moved guard mount was the reason, say so here, not only in systemd's log.
-                refuse_if_guard_mount_moved(folder, each)
+            # If a moved guard mount was the reason, say so here, not only in systemd's log.
+            for directory in config.directories:
+                refuse_if_guard_mount_moved(folder, directory)
             raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"

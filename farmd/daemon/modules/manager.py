@@ -126,12 +126,12 @@ class ModuleManager(Controller):
             weights,
             self._pairs,
             self.emit_about,
-            lambda name, can: self._supervisors[name].note_others(can=can),
+            lambda name, can: self.supervisors[name].note_others(can=can),
         )
         self._folder = folder = config.state_dir / "modules"
         self._wills = config.engine_socket.with_name(WILLS)
         commands = SharedCommands()
-        self._supervisors: dict[str, ModuleSupervisor] = {
+        self.supervisors: dict[str, ModuleSupervisor] = {
             module.name: ModuleSupervisor(
                 module,
                 folder / module.name,
@@ -150,28 +150,27 @@ class ModuleManager(Controller):
             for module in config.modules
             if config.me.role is Role.NODE and module.is_on(config.me.name)
         }
+        """By name, the modules that may run on this node."""
         self._link_followers()
         pairs = {module.name: module.pair.nodes for module in config.modules if module.pair is not None}
         for light in (module for module in config.modules if module.priorities):
             pairs[light.name] = tuple(node.name for node in config.nodes if light.is_on(node.name))
-        self._others = {name: nodes for name, nodes in pairs.items() if name not in self._supervisors}
+        self._others = {name: nodes for name, nodes in pairs.items() if name not in self.supervisors}
         self._former: RemovedMirrors | None = None
         if self.mirrors is not None:
             known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
             self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self.emit_about, moved)
         for group in config.groups:
             if any(module.name == group.name for module in config.modules):
-                cause = "has not been checked yet" if group.name in self._supervisors else "is for other nodes"
+                cause = "has not been checked yet" if group.name in self.supervisors else "is for other nodes"
                 eligibility.report(group.index, MODULE, unknown(f"module {group.name} {cause}"))
         self._far = [
-            RemoteResources(config, one, engine, nodes)
-            for one in self._supervisors.values()
-            if remote_names(one.config)
+            RemoteResources(config, one, engine, nodes) for one in self.supervisors.values() if remote_names(one.config)
         ]
         self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
-            self._local_routes.watch(name, self._supervisors.get(name))
-        placements = [one.placement for one in self._supervisors.values() if isinstance(one.placement, Controller)]
+            self._local_routes.watch(name, self.supervisors.get(name))
+        placements = [one.placement for one in self.supervisors.values() if isinstance(one.placement, Controller)]
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
     def _place(
@@ -205,22 +204,17 @@ class ModuleManager(Controller):
         return Placement()
 
     def _link_followers(self) -> None:
-        for supervisor in self._supervisors.values():
+        for supervisor in self.supervisors.values():
             placement = supervisor.placement
             name = followed_by(supervisor.config, self._config.modules)
             if name and isinstance(placement, PrimaryStandby | SingleInstance):
                 placement.follow(name, self._pairs.get(name))
-                if name in self._supervisors:
-                    self._supervisors[name].subscribe(placement.wake)
-
-    @property
-    def supervisors(self) -> Mapping[str, ModuleSupervisor]:
-        """By name, the modules that may run on this node."""
-        return self._supervisors
+                if name in self.supervisors:
+                    self.supervisors[name].subscribe(placement.wake)
 
     def serving_shared_files(self) -> list[str]:
         """Return the modules that run on all nodes, and those with shared paths of their own."""
-        configs = (one.config for name, one in self._supervisors.items() if name not in self._early)
+        configs = (one.config for name, one in self.supervisors.items() if name not in self._early)
         return [one.name for one in configs if one.shared or not one.has_one_owner]
 
     async def run_checks(self, names: Sequence[str], within_s: float) -> CheckOutcomes:
@@ -229,7 +223,7 @@ class ModuleManager(Controller):
 
     def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
         """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""
-        for name, supervisor in self._supervisors.items():
+        for name, supervisor in self.supervisors.items():
             placement = supervisor.placement
             cause = None if supervisor.is_paused else causes.get(name)
             if cause != placement.cut_off and isinstance(placement, Controller):
@@ -238,7 +232,7 @@ class ModuleManager(Controller):
 
     def movable(self) -> frozenset[str]:
         """Modules that run here, and go to their other node when this one is drained."""
-        return frozenset(name for name, one in self._supervisors.items() if one.placement.can_move)
+        return frozenset(name for name, one in self.supervisors.items() if one.placement.can_move)
 
     async def refuse_data_loss(self) -> None:
         """Raises Refused if a drain of this node would move a module away from some of its data."""
@@ -259,14 +253,14 @@ class ModuleManager(Controller):
         """Keep all modules until cancelled; the applications go on."""
         former = self._former.names() if self._former is not None else []
         for folder in self._folder.glob("*/"):
-            if folder.name not in self._supervisors:
+            if folder.name not in self.supervisors:
                 memory.forget(folder, is_left=folder.name in former)
         known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # See `RemovedMirrors`.
         await end_old_settings(
-            self._config.path, known, [supervisor.config for supervisor in self._supervisors.values()]
+            self._config.path, known, [supervisor.config for supervisor in self.supervisors.values()]
         )
         for will in self._wills.glob("*"):
-            if will.name not in self._supervisors:
+            if will.name not in self.supervisors:
                 will.unlink(missing_ok=True)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -275,7 +269,7 @@ class ModuleManager(Controller):
                 tasks.create_task(super().run(), name="module logs")
                 if self._former is not None:
                     tasks.create_task(self._former.run(), name="mirrors of former modules")
-                for name, supervisor in self._supervisors.items():
+                for name, supervisor in self.supervisors.items():
                     tasks.create_task(self._begin(supervisor), name=f"module {name}")
                     if isinstance(supervisor.placement, SingleInstance):  # It must not wait for `begin`.
                         tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"owner of {name}")
@@ -286,19 +280,19 @@ class ModuleManager(Controller):
                 for far in self._far:
                     tasks.create_task(far.run(), name="what rules ask about other nodes")
                 for name, pair in self._pairs.items():
-                    services = self._supervisors[name].config.services
+                    services = self.supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
                     tasks.create_task(keep_running(self._trials[name], self._daemon.emit), name=f"drills of {name}")
         finally:
-            for supervisor in self._supervisors.values():
+            for supervisor in self.supervisors.values():
                 supervisor.end()
 
     async def step(self) -> StepResult:
         """Trim the logs of the modules' scripts."""
-        for supervisor in self._supervisors.values():
+        for supervisor in self.supervisors.values():
             with suppress(OSError):
                 supervisor.scripts.trim()
-        return StepResult(again_s=None if self._supervisors else UNTIL_WOKEN)
+        return StepResult(again_s=None if self.supervisors else UNTIL_WOKEN)
 
     async def _begin(self, supervisor: ModuleSupervisor) -> None:
         name = supervisor.config.name
@@ -332,18 +326,18 @@ class ModuleManager(Controller):
 
     def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
         """A module's state on this node."""
-        supervisor = self._supervisors.get(name)
+        supervisor = self.supervisors.get(name)
         return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.standing
 
     def _for_check(self, name: str) -> OtherModule:
-        if (supervisor := self._supervisors.get(name)) is None:
+        if (supervisor := self.supervisors.get(name)) is None:
             return OtherModule("not a module of this node")
         return OtherModule(supervisor.state, is_ready=supervisor.standing[1] is Readiness.READY)
 
     async def _roles_known(self) -> None:
         """Just after farmd's start, wait until the mirrors have answered. Else a serving primary shows as waiting."""
         for name in self._pairs.keys() - self._early:
-            supervisor, pair = self._supervisors[name], self._pairs[name]
+            supervisor, pair = self.supervisors[name], self._pairs[name]
             while time.monotonic() < self._waits_until_s:
                 if supervisor.has_begun and not pair.doubts(supervisor.standing[0]):
                     break
@@ -352,9 +346,9 @@ class ModuleManager(Controller):
     async def show(self) -> ControllerStatus:
         """All modules on this node, and what is wrong with them."""
         await self._roles_known()
-        modules = list(map(self._data, self._supervisors.values()))
+        modules = list(map(self._data, self.supervisors.values()))
         # Before `_completed`: a missing lease is not reported here.
-        unwell = {name for name, one in self._supervisors.items() if one.placement.serves_unwell}
+        unwell = {name for name, one in self.supervisors.items() if one.placement.serves_unwell}
         findings = [
             one
             for each in modules
@@ -362,12 +356,12 @@ class ModuleManager(Controller):
                 each,
                 is_in_force=each["name"] not in self._early,
                 serves_unwell=each["name"] in unwell,
-                weighted=[one.resource for one in self._supervisors[each["name"]].config.checks if one.weight],
+                weighted=[one.resource for one in self.supervisors[each["name"]].config.checks if one.weight],
             )
         ]
         findings += [one for pair in self._pairs.values() for one in pair.findings()]
         findings += [one for agents in self._agents.values() for one in agents.findings]
-        for name, supervisor in self._supervisors.items():
+        for name, supervisor in self.supervisors.items():
             if (colocation := supervisor.placement.colocation) and colocation.finding:
                 findings.append(colocation.finding)
             not_run = supervisor.checks.not_run()
@@ -377,7 +371,7 @@ class ModuleManager(Controller):
     async def modules(self) -> ModuleList:
         """All modules on this node."""
         await self._roles_known()
-        return ModuleList(modules=await self._completed(list(map(self._data, self._supervisors.values()))))
+        return ModuleList(modules=await self._completed(list(map(self._data, self.supervisors.values()))))
 
     async def module(self, name: str) -> ModuleData:
         """One module."""
@@ -390,7 +384,7 @@ class ModuleManager(Controller):
             data["moves_with"] = [one for one in moving if one != name]
             data["single_followers"] = [
                 one.config.name
-                for one in self._supervisors.values()
+                for one in self.supervisors.values()
                 if isinstance(one.placement, SingleInstance) and one.placement.would_follow(moving, data["peer"])
             ]
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
@@ -490,11 +484,11 @@ class ModuleManager(Controller):
 
     def supervisor(self, name: str) -> ModuleSupervisor:
         """That of a module of this node. Raises FarmError."""
-        supervisor = self._supervisors.get(name)
+        supervisor = self.supervisors.get(name)
         if supervisor is None and (nodes := self._others.get(name)):
             raise MODULE_IS_ELSEWHERE.error(module=name, nodes=nodes, me=self._me)
         if supervisor is None:
-            known = ", ".join(self._supervisors) or "none yet: see `farmctl module add --help`"
+            known = ", ".join(self.supervisors) or "none yet: see `farmctl module add --help`"
             raise NO_SUCH_MODULE.error(module=name, known=known)
         return supervisor
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from farmd.base.clock import utc_of_boot_ns
 from farmd.cluster.engine.report import EngineReport, PeerReport
-from farmd.config.farm.values import FarmConfig, Listen, Member, Profile
+from farmd.config.farm.values import FarmConfig, Member, Profile
 from farmd.daemon.policy.prediction import if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.traffic import traffic_findings
@@ -151,13 +151,8 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
     if pairs := {module.name: list(module.pair.nodes) for module in config.modules if module.pair is not None}:
         status["pairs"] = pairs
     if config.health is not None:
-        status["health"] = _health_url(config.health)
+        status["health"] = f"http://{at_port(config.health.address, config.health.port)}/health"
     return status
-
-
-def _health_url(place: Listen) -> str:
-    """The farm's health URL on this node. The health URLs of rules begin with it."""
-    return f"http://{at_port(place.address, place.port)}/health"
 
 
 def _engine(report: EngineReport) -> EngineData:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from farmd.cluster.engine.calls import SetHealth
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.eligibility import MET, Condition, decide, is_last_resort
@@ -80,9 +81,7 @@ class Eligibility(Controller):
                 is_resort = self.is_last_resort(group, is_barred=said >= Unavailability.NOT_WELL and not was_resort)
                 if change := decide(self._conditions[group].values(), said, is_regraded=is_resort != was_resort):
                     is_planned = change.is_planned or group in self._vouched
-                    await self._engine.set_health(
-                        group, is_healthy=change.is_eligible, is_commanded=is_planned, is_last_resort=is_resort
-                    )
+                    await self._engine.call(SetHealth(group, not change.is_eligible, is_planned, is_resort))
 
     async def step(self) -> StepResult:
         """Tell the engine about all groups, as soon as it numbers them as we do."""

@@ -12,8 +12,7 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import FarmError
 from farmd.base.net.declared import Reply
 from farmd.base.net.rpc_format import Message
-from farmd.cluster.engine.calls import EngineCall, RequestView, SetHealth, TakePauses
-from farmd.cluster.engine.longest_pauses import SeenPauses
+from farmd.cluster.engine.calls import EngineCall, RequestView
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import arguments_of
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
@@ -63,13 +62,3 @@ class EngineClient(ABC):
         if is_waiting:
             return None
         raise COMMAND_OVERTAKEN.error(command=arguments_of(request)["kind"])
-
-    async def set_health(
-        self, group: int, *, is_healthy: bool, is_commanded: bool = False, is_last_resort: bool = False
-    ) -> None:
-        """Say whether the group's module can serve on this node. `is_commanded`: a person has changed that."""
-        await self.call(SetHealth(group, not is_healthy, is_commanded, is_last_resort))
-
-    async def take_pauses(self) -> SeenPauses:
-        """Return the longest pauses since the last call."""
-        return await self.call(TakePauses())

@@ -392,7 +392,7 @@ async def test_who_has_asked_is_answered_before_the_socket_is_handed_over() -> N
     asking = [asyncio.create_task(ask(place, get("/health"))) for _ in range(20)]
     await asyncio.sleep(0.2)
     asyncio.get_running_loop().call_later(0.05, told.set)
-    await server.hand_over()
+    await server.close(hands_over=True)
     assert told.is_set()
     assert all(answer.startswith(b"HTTP/1.1 200 ") for answer in await asyncio.gather(*asking))
     drop_inherited()
@@ -406,7 +406,7 @@ async def test_the_socket_is_handed_over_to_the_next_program() -> None:
     checks = HealthChecks(FARM, well, lambda: EVERYWHERE, lambda: NOW_NS, lambda _: None)
     first, second = HealthServer(checks, place), HealthServer(checks, place)
     await first.start()
-    await first.hand_over()
+    await first.close(hands_over=True)
     waiting = asyncio.create_task(ask(place, get("/health")))
     await asyncio.sleep(0.05)
     assert not waiting.done()
@@ -414,7 +414,7 @@ async def test_the_socket_is_handed_over_to_the_next_program() -> None:
     assert (await waiting).startswith(b"HTTP/1.1 200 ")
     with pytest.raises(KernelError, match="cannot be listened on"):
         await HealthServer(checks, place).start()
-    await second.hand_over()
+    await second.close(hands_over=True)
     drop_inherited()
     with pytest.raises(ConnectionRefusedError):
         await ask(place, get("/health"))

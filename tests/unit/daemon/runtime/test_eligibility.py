@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """From conditions to the engine's health flag. `tests/sim/joint` has them in a cluster."""
 
+import re
+
 import pytest
 
 from farmd.daemon.policy.eligibility import MET, decide, unknown, unmet
@@ -50,4 +52,5 @@ async def test_the_engine_is_told_only_when_it_numbers_the_groups_as_we_do():
 
 
 def test_the_flag_has_one_writer():
-    assert [path.name for path in PACKAGE if ".set_health(" in path.read_text()] == ["eligibility.py"]
+    call = re.compile(r"(?<!class )SetHealth\((?!\))")  # Neither its declaration, nor the engine's `case`.
+    assert [path.name for path in PACKAGE if call.search(path.read_text())] == ["eligibility.py"]
