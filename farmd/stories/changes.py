@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import product
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
 
+from farmd.base.net.codec import WireForm
 from farmd.base.phrases import listed
 from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceState, nodes_to_ask
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS
@@ -41,6 +42,7 @@ _RELAPSES_S = 7200.0
 """For how long an end counts towards the next one."""
 _OF_LOST_NODES = {kind.code for kind in (NODE_FAILED, NODE_UNSEEN, NODE_UNREACHABLE, NO_LEASE)}
 _SEEN_BY_PEERS = {*_OF_LOST_NODES, FARMD_STOPPED.code}
+_AS_ROW = WireForm(list, lambda row: FaultKey(*map(str, row)))
 
 
 class FaultKey(NamedTuple):
@@ -64,7 +66,7 @@ class ToldFaults:
     number: int = 0
     """Counts the changes that were made with a quorum. So the record of a node that was cut off never wins."""
     at_s: float = 0.0
-    faults: frozenset[FaultKey] = frozenset()
+    faults: frozenset[Annotated[FaultKey, _AS_ROW]] = frozenset()
     ends: tuple[tuple[str, float], ...] = ()
     """The code and time of each recent recovery."""
 
@@ -72,17 +74,6 @@ class ToldFaults:
     def rank(self) -> tuple[int, float]:
         """Greater in the newer one of two."""
         return self.number, self.at_s
-
-    @classmethod
-    def from_data(cls, data: Mapping[str, Any]) -> ToldFaults:
-        """Read what `as_data` has returned. Raises LookupError, TypeError and ValueError."""
-        faults = frozenset(FaultKey(*map(str, fault)) for fault in data["faults"])
-        ends = tuple((str(code), float(at_s)) for code, at_s in data["ends"])
-        return cls(int(data["number"]), float(data["at_s"]), faults, ends)
-
-    def as_data(self) -> dict[str, Any]:
-        """Return it as JSON values."""
-        return {"number": self.number, "at_s": self.at_s, "faults": sorted(self.faults), "ends": self.ends}
 
 
 @dataclass(frozen=True, slots=True)

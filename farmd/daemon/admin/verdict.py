@@ -9,7 +9,6 @@ status, and wakes the reporter when that changes. So at rest the nodes talk once
 from __future__ import annotations
 
 import asyncio
-import json
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Any
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, NotFound
+from farmd.base.net.codec import from_json, to_json
 from farmd.base.waiting import to_next
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, VOTE_WANTED
 from farmd.config.farm.values import FarmConfig
@@ -75,7 +75,7 @@ class VerdictKeeper(Controller):
         self._own_status = own_status
         self._nodes = nodes
         self._stories = stories
-        self._file = StateFile(config.state_dir / "told.json", ToldFaults(), _decode, _encode)
+        self._file = StateFile.of_type(ToldFaults, config.state_dir / "told.json", ToldFaults())
         self._told = self._file.read()
         self._watch = VerdictWatch()
         self._verdict: ClusterVerdict | None = None
@@ -96,7 +96,7 @@ class VerdictKeeper(Controller):
 
     async def show(self) -> ControllerStatus:
         """What people have been told. A new reporter reads it from the statuses."""
-        return ControllerStatus([self._told.as_data()])
+        return ControllerStatus([to_json(self._told)])
 
     def completed(self, status: FarmStatus) -> FarmStatus:
         """Add to a node's own verdict what only the whole cluster shows. What the node sees itself counts at once."""
@@ -144,7 +144,7 @@ class VerdictKeeper(Controller):
         """Hand the verdict out, and tell people what has changed."""
         for status in diagnosis.statuses.values():
             for told in status.get("verdict", ()):
-                self._remember(ToldFaults.from_data(told))
+                self._remember(from_json(ToldFaults, told, is_strict=True))
         verdict = _as_data(diagnosis, self._me)
         self._keep(verdict)
         if change := self._watch.observe(diagnosis, self._told, time.time()):
@@ -153,7 +153,7 @@ class VerdictKeeper(Controller):
             self._remember(change.told)
         else:
             await self._stories.send_again()
-        body = {"verdict": verdict, "told": self._told.as_data()}
+        body = {"verdict": verdict, "told": to_json(self._told)}
         others = [node for node, status in diagnosis.statuses.items() if node != self._me and "verdict" in status]
         await asyncio.gather(*(self._hand_out(node, body) for node in others))
         pause_s = _HEALTHY_S if diagnosis.is_healthy else _UNHEALTHY_S
@@ -183,7 +183,7 @@ class VerdictKeeper(Controller):
 
     async def _take(self, body: ReportedVerdict) -> Operation:
         try:
-            told, verdict = ToldFaults.from_data(body.told), _checked(body.verdict)
+            told, verdict = from_json(ToldFaults, body.told, is_strict=True), _checked(body.verdict)
         except (LookupError, TypeError, ValueError) as error:
             raise WRONG_TYPE.error(name="the body", value="it", expected="reporter's verdict") from error
         self._remember(told)
@@ -246,11 +246,3 @@ def _checked(data: Mapping[str, Any]) -> ClusterVerdict:
         reporter=data["reporter"],
         sources=list(data["sources"]),
     )
-
-
-def _decode(text: str) -> ToldFaults:
-    return ToldFaults.from_data(json.loads(text))
-
-
-def _encode(told: ToldFaults) -> str:
-    return json.dumps(told.as_data())

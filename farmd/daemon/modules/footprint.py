@@ -171,7 +171,7 @@ class WrittenFiles:
         self.has_news = False
         """A file was written in a folder that `current` has not reported."""
         self._reported: set[str] = set()
-        self._file: StateFile[list[WrittenFile]] = StateFile(file, [], _decode)
+        self._file = StateFile.of_type(list[WrittenFile], file, [])
         self._saved = self._file.read()
         self._by_folder: dict[str, dict[str, int]] = {}
         for path, inode in self._saved:
@@ -238,10 +238,6 @@ class WrittenFiles:
                     self._emit("module.unwatched", f"is checked only for files that stay open: fanotify says: {cause}")
             finally:
                 cut_off(process)  # The program ends with its input.
-
-
-def _decode(text: str) -> list[WrittenFile]:
-    return [(str(path), int(inode)) for path, inode in json.loads(text)]
 
 
 def scope_of(config: ModuleConfig, groups: Sequence[str] = ()) -> WriteScope:

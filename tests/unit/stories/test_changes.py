@@ -6,6 +6,7 @@ import json
 import pytest
 
 from farmd.base.clock import utc_text
+from farmd.base.net.codec import from_json, to_json
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.members import NO_LEASE, NODE_DRAINED, NODE_FAILED
 from farmd.findings.catalogue.sync import SYNC_AGENT_DOWN
@@ -34,7 +35,7 @@ class Reporter:
         for _ in range(seconds // 2):
             self.now_s += 2
             if change := self.watch.observe(diagnosis, self.told, self.now_s):
-                self.told = ToldFaults.from_data(json.loads(json.dumps(change.told.as_data())))
+                self.told = from_json(ToldFaults, json.loads(json.dumps(to_json(change.told))))
                 self.sent += [". ".join(change.sentences)] * change.is_news
 
 
