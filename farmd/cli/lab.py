@@ -7,7 +7,7 @@ import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -16,12 +16,9 @@ from farmd.cli.output import note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
+from farmd.lab.lab import Lab, LabStatus
 from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
 from farmd.model.nodes import Power
-
-if TYPE_CHECKING:
-    from farmd.lab.lab import Lab, LabStatus
-
 
 NameOption = Annotated[str, typer.Option("--name", help="Which lab: 1 to 8 lower-case letters and digits")]
 HostArgument = Annotated[str, typer.Argument(metavar="HOST", help="node1 or n1, client1 or c1, witness")]
@@ -102,8 +99,6 @@ def up(
     Nodes with farmd and nginx, clients, a switch between them. Commands that reach other nodes need --console: `apply`,
     `rollback`, `node remove`, and all with `--node`.
     """
-    from farmd.lab.lab import Lab
-
     if timing not in TIMINGS:
         raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
     files = _package_files(package or ())
@@ -176,8 +171,6 @@ def _install(lab: Lab, files: Sequence[Path]) -> None:
 @verb()
 def down(session: Session, name: NameOption = "lab") -> None:
     """Remove the lab with its hosts, processes and files. Safe to repeat."""
-    from farmd.lab.lab import Lab
-
     try:
         lab = Lab.open(name)
     except FarmError:
@@ -190,7 +183,7 @@ def down(session: Session, name: NameOption = "lab") -> None:
 @verb()
 def status(session: Session, name: NameOption = "lab") -> None:
     """Show the lab's hosts, processes and what is broken."""
-    seen = _lab(name).status()
+    seen = Lab.open(name).status()
     rows = [(one.host.name, one.host.kind, str(one.host.addresses[0].ip), one.summary) for one in seen.hosts]
     cuts = [f"cut: {source} -> {target}" for source, target in seen.cuts]
     shown = "\n".join([table(("HOST", "KIND", "ADDRESS", "RUNS"), rows), *cuts])
@@ -209,7 +202,7 @@ def execute(
     /etc/farmd, /run/farmd and /var/lib/farmd are that host's, and this machine's systemd is out of reach.
     Write options of farmctl before HOST. farmctl ends with the exit status of COMMAND.
     """
-    argv = _lab(name).command(host, command[command[0] == "--" :], own_files=True)
+    argv = Lab.open(name).command(host, command[command[0] == "--" :], own_files=True)
     # A farmctl that was called by its path is found there, too.
     os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), str(Path(sys.executable).parent)])
     os.execvp(argv[0], argv)
@@ -225,7 +218,7 @@ def kill(
     ] = False,
 ) -> None:
     """Kill a node's farmd and engine with SIGKILL. Its filter must stop by itself when the lease is over."""
-    lab = _lab(name)
+    lab = Lab.open(name)
     (lab.kill_daemon if daemon else lab.kill)(node)
     _done(session, name, "kill", f"farmd on {node} is killed")
 
@@ -233,21 +226,21 @@ def kill(
 @verb()
 def stop(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Ask a node's farmd to end, as systemd does (SIGTERM)."""
-    _lab(name).stop(node)
+    Lab.open(name).stop(node)
     _done(session, name, "stop", f"farmd on {node} was asked to stop")
 
 
 @verb()
 def freeze(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Freeze a node's farmd and engine (SIGSTOP). Its filter must stop by itself when the lease is over."""
-    _lab(name).freeze(node)
+    Lab.open(name).freeze(node)
     _done(session, name, "freeze", f"farmd on {node} is frozen")
 
 
 @verb()
 def thaw(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Let a frozen node go on (SIGCONT)."""
-    _lab(name).thaw(node)
+    Lab.open(name).thaw(node)
     _done(session, name, "thaw", f"farmd on {node} goes on")
 
 
@@ -257,7 +250,7 @@ def start(session: Session, node: HostArgument, name: NameOption = "lab") -> Non
 
     That also brings a node back after `farmctl node leave`.
     """
-    _lab(name).start(node)
+    Lab.open(name).start(node)
     _done(session, name, "start", f"farmd on {node} is started")
 
 
@@ -275,7 +268,7 @@ def power(
     A server that is off still answers pings, and refuses connections. To make it silent, run `link-down` first.
     Then run `link-up` before you switch it on.
     """
-    _lab(name).power(host, change)
+    Lab.open(name).power(host, change)
     _done(session, name, "power", f"{host}: {change}")
 
 
@@ -287,7 +280,7 @@ def cut(
     name: NameOption = "lab",
 ) -> None:
     """Drop packets from host FROM to host TO, in that direction only."""
-    _lab(name).cut(source, target)
+    Lab.open(name).cut(source, target)
     _done(session, name, "cut", f"{source} -> {target} is cut")
 
 
@@ -303,35 +296,29 @@ def split(
 
     Hosts of different groups no longer reach each other. Hosts that you do not name belong to the first group.
     """
-    _lab(name).split([group.split(",") for group in groups])
+    Lab.open(name).split([group.split(",") for group in groups])
     _done(session, name, "split", f"split: {' | '.join(groups)}")
 
 
 @verb()
 def link_down(session: Session, host: HostArgument, name: NameOption = "lab", network: NetworkOption = 0) -> None:
     """Pull a host's cable."""
-    _lab(name).link_down(host, network)
+    Lab.open(name).link_down(host, network)
     _done(session, name, "link-down", f"the link of {host} is down")
 
 
 @verb()
 def link_up(session: Session, host: HostArgument, name: NameOption = "lab", network: NetworkOption = 0) -> None:
     """Plug a host's cable in again."""
-    _lab(name).link_up(host, network)
+    Lab.open(name).link_up(host, network)
     _done(session, name, "link-up", f"the link of {host} is up")
 
 
 @verb()
 def heal(session: Session, name: NameOption = "lab") -> None:
     """Undo every cut and split, and plug every cable in."""
-    _lab(name).heal()
+    Lab.open(name).heal()
     _done(session, name, "heal", "the network is whole")
-
-
-def _lab(name: str) -> Lab:
-    from farmd.lab.lab import Lab
-
-    return Lab.open(name)
 
 
 def _done(session: Session, name: str, change: str, text: str) -> None:

@@ -11,7 +11,7 @@ from dataclasses import asdict
 from ipaddress import ip_address, ip_network
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -22,12 +22,19 @@ from farmd.cli.module.install import terminal_operator
 from farmd.cli.options import ConfigOption, YesOption, agree
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
-
-if TYPE_CHECKING:
-    from farmd.config.keepalived.modules import Imported, NodeFile
-    from farmd.model.rules import Address
-    from farmd.operations.progress import Steps
-    from farmd.operations.vip_survey import Ports
+from farmd.config.farm import reader
+from farmd.config.keepalived.folder import read_import, write_import
+from farmd.config.keepalived.lines import ConfLines
+from farmd.config.keepalived.modules import Imported, NodeFile, import_files
+from farmd.config.module.folder import load_any
+from farmd.findings.catalogue.api import NOT_A_PORT
+from farmd.findings.catalogue.keepalived import CANNOT_TAKE_OVER, FILE_OF_NO_NODE, NOT_A_REAL_SERVER
+from farmd.host.net.addresses import with_networks
+from farmd.model.rules import Address
+from farmd.model.survey import port_and_protocol
+from farmd.operations import from_keepalived, rehearsal
+from farmd.operations.progress import Progress, Steps, done
+from farmd.operations.vip_survey import Ports
 
 _OUTPUT = Path("from-keepalived")
 _SCRIPT_USER = "keepalived_script"
@@ -66,12 +73,6 @@ def keepalived(
     NODE may be left out if the file or its folder is named after the node. ID is what keepalived compares `@name`
     with, if that is not the node's name. NODE may also be an LVS director outside of the cluster.
     """
-    from farmd.config.farm import reader
-    from farmd.config.keepalived.folder import write_import
-    from farmd.config.keepalived.lines import ConfLines
-    from farmd.config.keepalived.modules import import_files
-    from farmd.findings.catalogue.keepalived import FILE_OF_NO_NODE
-
     cluster = reader.load(config) if os.path.exists(config) else None
     nodes = [node.name for node in cluster.nodes] if cluster else []
     given = _node_files(files, nodes)
@@ -109,9 +110,6 @@ def take_over(
     Each floating VIP stays on its node, with its connections. If a step fails, or if a port that answered under
     keepalived does not under farmd, keepalived gets the VIPs back.
     """
-    from farmd.operations import from_keepalived, rehearsal
-    from farmd.operations.progress import Progress, done
-
     wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _ports(added), _ports(ignored))
     operator = terminal_operator(session, yes)
     if not force:
@@ -144,8 +142,6 @@ def rehearse(
 
     Each move ends the VIP's connections, and runs its hooks.
     """
-    from farmd.operations import from_keepalived, rehearsal
-
     wanted = from_keepalived.TakeOverOptions(folder, added=_ports(added), ignored=_ports(ignored))
     survey = from_keepalived.floating_survey(session, config, wanted)
     if survey.modules and not yes:
@@ -162,9 +158,6 @@ def _wants(question: str) -> bool:
 
 
 def _ports(texts: Sequence[str] | None) -> Ports:
-    from farmd.findings.catalogue.api import NOT_A_PORT
-    from farmd.model.survey import port_and_protocol
-
     ports = set()
     for text in texts or ():
         try:
@@ -175,8 +168,6 @@ def _ports(texts: Sequence[str] | None) -> Ports:
 
 
 def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
-    from farmd.findings.catalogue.keepalived import NOT_A_REAL_SERVER
-
     node, _, address = text.partition("=")
     with suppress(ValueError):
         if node in nodes or (node and not nodes):
@@ -186,11 +177,6 @@ def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
 
 def _refuse_foreign_networks(folder: Path) -> None:
     """keepalived's address brings a route to its network. A VIP of farmd does not."""
-    from farmd.config.keepalived.folder import read_import
-    from farmd.config.module.folder import load_any
-    from farmd.findings.catalogue.keepalived import CANNOT_TAKE_OVER
-    from farmd.host.net.addresses import with_networks
-
     record = read_import(folder)
     vips = {vip for name in record.modules for vip in load_any(folder / name).vips}
     own = [address for address, _ in with_networks() if address.ip not in vips]
@@ -209,9 +195,6 @@ def _default_user() -> str:
 
 def _node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile]:
     """`nodes`: those of the cluster; none on a server outside of one."""
-    from farmd.config.keepalived.modules import NodeFile
-    from farmd.findings.catalogue.keepalived import FILE_OF_NO_NODE
-
     found: list[NodeFile] = []
     for argument in arguments:
         who, _, file = (

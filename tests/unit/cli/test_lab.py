@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import NotFound, NotPermitted
+from farmd.cli import lab as lab_commands
 from farmd.cli.main import run
 from farmd.config.farm.values import Profile
 from farmd.lab import demo
-from farmd.lab import lab as lab_module
 from farmd.lab.lab import HostStatus, Lab, LabStatus
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import LabPlan
@@ -59,7 +59,7 @@ class FakeLab:
 @pytest.fixture
 def calls(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Any, ...]]:
     FakeLab.calls = []
-    monkeypatch.setattr(lab_module, "Lab", FakeLab)
+    monkeypatch.setattr(lab_commands, "Lab", FakeLab)
     return FakeLab.calls
 
 
