@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from farmd.base.errors import ConfigError, reason
+from farmd.base.phrases import counted
 from farmd.cli.output import envelope, say_json
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import FILE_EXISTS, NEW_FILE_UNWRITABLE
@@ -85,7 +86,7 @@ def _summary(config: FarmConfig) -> str:
     from farmd.config.farm.values import TIMINGS
 
     counts = ((config.members, "node"), (config.vips, "VIP"), (config.rules, "rule"))
-    words = [f"{len(things)} {name}{'' if len(things) == 1 else 's'}" for things, name in counts]
+    words = [counted(len(things), name) for things, name in counts]
     summary, timing = f"Cluster {config.farm}: {', '.join(words)}; this node is {config.me.name}.", config.timing
     if timing == TIMINGS["default"]:
         return summary

@@ -51,11 +51,6 @@ class ProblemCause:
         return self.subject.services
 
     @property
-    def severity(self) -> Severity:
-        """An error or a warning."""
-        return Severity(self.problem["severity"])
-
-    @property
     def text(self) -> str:
         """What is wrong."""
         return self.problem["text"]

@@ -46,9 +46,7 @@ def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
     made, difference = answer.data["revision"], answer.data["difference"]
     if confirm_s := wanted.get("confirm_s"):
         achieved = f"revision {made} is taken back soon unless you run `farmctl cluster confirm`"
-        yield from wait_for_voters(
-            cluster, achieved, confirm_s / 4
-        )  # Leave most of the time for `farmctl cluster confirm`.
+        yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for the confirmation.
         text = _fate((yield from wait_in_force(cluster, made)), made)
     else:
         yield from wait_for_voters(cluster, f"the nodes use revision {made}")

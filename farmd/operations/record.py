@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import fcntl
 import json
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,11 +19,6 @@ from farmd.operations.progress import Progress
 
 INTERRUPTED = "interrupted"
 """The last step of an operation that was cancelled."""
-
-
-def command_words(socket: Path, output: Path, words: Sequence[str]) -> list[str]:
-    """Return the arguments of `python -m farmd.operations` for the operation that `words` name."""
-    return ["--socket", str(socket), "--steps", str(steps_file(output)), *words]
 
 
 def steps_file(output: Path) -> Path:

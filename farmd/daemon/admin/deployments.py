@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
@@ -22,13 +23,19 @@ from farmd.model.answers import DeploymentData, Operation
 from farmd.model.callers import AccessRole
 from farmd.model.rolling import RELEASE_ACTIONS, ReleaseOrder
 from farmd.operations.attach import LATEST
-from farmd.operations.record import OperationRecord, cancel_file, command_words, is_written, steps_file
+from farmd.operations.record import OperationRecord, cancel_file, is_written, steps_file
 
 _PROGRAM = LastingProcess("farm-deploy", "farmd.operations", ())
 _KEPT = 20
 _WAIT_S = 1.0
 _EXIT_S = 5.0
 _POLL_S = 0.05
+
+
+async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
+    """Start the operation that `words` name. `OperationRecord.read(output)` says how it goes."""
+    arguments = ["--socket", str(socket), "--steps", str(steps_file(output)), *words]
+    await launcher.detach(unit, _PROGRAM.module, arguments, output)
 
 
 class DeploymentRoutes:
@@ -55,8 +62,7 @@ class DeploymentRoutes:
             await self._refuse_second()
             output = await asyncio.to_thread(self._new_output)
             words = ["release", f"--by={request.state.caller.account}", json.dumps(asdict(body))]
-            arguments = command_words(self._config.api_socket, output, words)
-            await self._launcher.detach(_PROGRAM.unit, _PROGRAM.module, arguments, output)
+            await begin(self._launcher, _PROGRAM.unit, self._config.api_socket, output, words)
         return DeploymentData(deployment=output.stem, steps=[], is_running=True)
 
     async def _refuse_second(self) -> None:

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.admin.deployments import DeploymentRoutes
+from farmd.daemon.admin.deployments import DeploymentRoutes, begin
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
@@ -19,15 +19,10 @@ from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 from farmd.model.rolling import DRAIN_S
-from farmd.operations.record import OperationRecord, command_words
+from farmd.operations.record import OperationRecord
 
 _REMOVAL, _CHECKUP = "removal", "checkup"
 _RESTART = "restart"
-
-
-async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
-    """Start the operation that `words` name. `OperationRecord.read(output)` says how it goes."""
-    await launcher.detach(unit, "farmd.operations", command_words(socket, output, words), output)
 
 
 class OperationRoutes(Controller):

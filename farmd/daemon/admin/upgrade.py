@@ -19,7 +19,7 @@ from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.daemon.admin.operations import begin
+from farmd.daemon.admin.deployments import begin
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (

@@ -58,7 +58,7 @@ _OTHER_KEY = {Via.RELOAD: KEY_NOT_SHARED, Via.START: EDIT_HAS_OTHER_KEY}
 class ChangeRule:
     """`check` raises a FarmError if it refuses a proposal that comes one of the ways `via`."""
 
-    check: Callable[[Proposal], None]
+    check: Callable[[Proposal], object]
     via: Collection[Via]
 
 
@@ -162,10 +162,6 @@ def _keeps_mirror_contents(change: Proposal) -> None:
                 raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module.name, stays=move.stays)
 
 
-def _keeps_one_node_in_place(change: Proposal) -> None:
-    standby_moves(change.before, change.after)
-
-
 def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
     pairs = {one.name: one.pair for one in undo.before.modules if one.pair}
     for module in (one for one in undo.after.modules if one.name in pairs):
@@ -237,7 +233,8 @@ RULES = (
     ChangeRule(_keeps_a_common_key, {*_BY_REVISION, Via.RELOAD, Via.START}),
     ChangeRule(_takes_no_foreign_vip, _BY_REVISION),  # A reload tests that in a thread: `Reloader.edit_faults`.
     ChangeRule(_keeps_mirror_contents, {Via.START_MODULES}),
-    ChangeRule(_keeps_one_node_in_place, {*_BY_REVISION, Via.RELOAD}),  # A server that was away may skip a move.
+    # One node of a mirror must stay. But a server that was away may skip a move.
+    ChangeRule(lambda it: standby_moves(it.before, it.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_needs_no_person_for_a_mirror, {Via.UNDO}),
     ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),

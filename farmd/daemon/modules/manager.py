@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -53,10 +53,8 @@ from farmd.model.events import ModuleEventType
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
 from farmd.model.nodes import Role
-from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue, memory
 from farmd.modules.application import end_old_settings
-from farmd.modules.check_now import check_now
 from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
@@ -216,10 +214,6 @@ class ModuleManager(Controller):
         """Return the modules that run on all nodes, and those with shared paths of their own."""
         configs = (one.config for name, one in self.supervisors.items() if name not in self._early)
         return [one.name for one in configs if one.shared or not one.has_one_owner]
-
-    async def run_checks(self, names: Sequence[str], within_s: float) -> CheckOutcomes:
-        """Run the checks of these modules now: see `check_now`."""
-        return CheckOutcomes(checks=await check_now(list(map(self.supervisor, names)), within_s))
 
     def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
         """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""

@@ -44,6 +44,7 @@ from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.resources import ResourceState
 from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue
+from farmd.modules.check_now import check_now
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
 _LONGEST_CHECKS_MS = 600_000
@@ -67,7 +68,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             span = f"whole number from 0 to {_LONGEST_CHECKS_MS}"
             raise OUT_OF_RANGE.error(name="within_ms", text=within_ms, span=span)
         names = host.serving_shared_files() if modules is None else list(map(str, modules))
-        return await host.run_checks(names, within_ms / 1000)
+        return CheckOutcomes(checks=await check_now(list(map(host.supervisor, names)), within_ms / 1000))
 
     async def set_resource(module: str, *, resource: str = "", state: str = "") -> Operation:
         """A script sets the state of a resource."""

@@ -9,7 +9,6 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -60,25 +59,6 @@ _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
 """Between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
-
-
-@dataclass(frozen=True, slots=True)
-class SyncBody:
-    """`action` is one of `_ACTIONS`. `version` is where a rollback leads, `source` the folder to deploy.
-
-    `SyncRequest` explains the rest.
-    """
-
-    action: str = "publish"
-    paths: list[str] | None = None
-    accept: list[str] | None = None
-    note: str = ""
-    scan: bool = False
-    version: int = 0
-    source: str = ""
-    owner: str = ""
-    roll: str = ""
-    prefers_turns: bool = False
 
 
 class SharedPaths(Controller):
@@ -261,19 +241,31 @@ class SharedPaths(Controller):
         answer = await call.send(self._process.ask, within_s=_ANSWER_S * self._config.timing.slack)
         return {key: value for key, value in answer.items() if key != "n"}
 
-    async def _begin(self, body: SyncBody) -> Mapping[str, Any]:
-        """Begin to publish, deploy, compare, roll back or discard. Ask for the job until it is over."""
-        accept = [str(word) for word in body.accept or ()]
-        for name, words, known in (("action", [body.action], _ACTIONS), ("accept", accept, _LOSSES)):
+    async def _begin(
+        self,
+        *,
+        action: str = "publish",
+        paths: list[str] | None = None,
+        accept: list[str] | None = None,
+        note: str = "",
+        scan: bool = False,
+        version: int = 0,
+        source: str = "",
+        owner: str = "",
+        roll: str = "",
+        prefers_turns: bool = False,
+    ) -> Mapping[str, Any]:
+        """Begin one of `_ACTIONS`, and ask for the job until it is over. `SyncRequest` explains the other fields."""
+        accept = [str(word) for word in accept or ()]
+        for name, words, known in (("action", [action], _ACTIONS), ("accept", accept, _LOSSES)):
             if unknown := [word for word in words if word not in known]:
                 raise UNKNOWN_SYNC_WORD.error(name=name, word=repr(unknown[0]), known=known)
-        paths = [str(path) for path in body.paths or ()]
-        if body.source and body.action not in ("deploy", "compare"):
-            raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{body.action!r} with a source", known=["deploy"])
+        paths = [str(path) for path in paths or ()]
+        if source and action not in ("deploy", "compare"):
+            raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
         by = commanded_by() or ""
-        asked = calls.SyncRequest(paths, accept, body.note[:200], by, body.scan, body.version, body.source)
-        asked = replace(asked, owner=body.owner, roll=body.roll, prefers_turns=body.prefers_turns)
-        return await self._ask(calls.BeginSyncJob(body.action, asked))
+        asked = calls.SyncRequest(paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns)
+        return await self._ask(calls.BeginSyncJob(action, asked))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:
         """A job's steps after the first `after`. Waits up to a second for one."""
