@@ -105,6 +105,18 @@ def test_another_node_tells_when_the_reporter_dies_and_a_failover_is_not_told_tw
     assert sorted(mail.startswith("node1 fell silent") for mail in site.mails) == [False, True]
 
 
+def test_a_failover_during_an_outage_adds_one_mail_which_names_the_outage_too(site):
+    with site.crowd(RATE), site.fault(PoolFault.ERRORS, *NODES):
+        outage = wait_mail(site, "pool is down")
+        site.farm.lab.kill("node3")
+        failover = wait_mail(site, "node3 fell silent")
+        time.sleep(QUIET_S)
+        assert site.mails == [outage, failover]
+
+    assert "pool answers with server errors" in outage
+    assert "Wrong now: pool answers with server errors" in failover
+
+
 def test_one_mail_names_two_faults_that_show_together(site):
     """A farmd may be away for over a minute before that is a fault."""
     site.farm.lab.kill_daemon("node3")
