@@ -46,6 +46,7 @@ from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
 from farmd.daemon.network.kept import KeptConnections
+from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.owner_routes import OwnerRoutes
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
@@ -206,15 +207,25 @@ class LocalFarm:
         daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
         daemon.add(InterfaceFollower(self._configs.current.config, config.interfaces, daemon.start_again, daemon.emit))
         daemon.add(self._census)
+        daemon.add(load := LinkLoad(config, engine, daemon.emit))
         probes = ServiceProbes(
-            config, self._hash_key, engine, self._interfaces, self._served, self._note_cut_off, daemon.emit
+            config,
+            self._hash_key,
+            engine,
+            self._interfaces,
+            self._served,
+            self._note_cut_off,
+            daemon.emit,
+            load.is_full,
         )
         if self._filter is not None:
             daemon.add(probes)
             if config.floating_vips:
                 daemon.add(VipReminders(config, engine, self._interfaces))
         daemon.add(OwnerRoutes(config, engine, daemon.emit))
-        daemon.add(FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed))
+        daemon.add(
+            FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed, load.is_full)
+        )
         if config.bgp:
             daemon.add(BgpAnnouncer(config, engine, self._served, daemon.emit))
             daemon.add(BgpMonitor(config, daemon.emit))

@@ -324,7 +324,9 @@ class Engine:
             match command:
                 case Send():
                     for datagram in self._channel.seal(command.message, is_routine=command.is_routine):
-                        self._transport.send(datagram, command.to, command.astray, command.without)
+                        self._transport.send(
+                            datagram, command.to, command.astray, command.without, is_extra=command.is_extra
+                        )
                 case WriteLease():
                     self._filter.renew(command.deadline_ns)
                 case WriteBitmaps(bitmaps):
@@ -484,6 +486,7 @@ class Engine:
             last_resort=self._node.last_resort,
             voters=status.voters,
             is_asking=status.is_asking,
+            losses=status.losses if any(status.losses) else (),
             is_stopping=self._gentle.has_begun,
             warnings=(
                 *(*self._warnings, *self._overload.warnings(now)),

@@ -23,6 +23,9 @@ from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, Departures, View
 
+_NOTABLE_LOSS = 0.08
+"""Three gaps close together."""
+
 
 @dataclass(frozen=True, slots=True)
 class PeerReport:
@@ -91,6 +94,13 @@ class EngineReport:
     """Rules, by index, that this node gives away because their probes fail. None: this engine cannot do that."""
     last_resort: Annotated[frozenset[int], SPARSE] = frozenset()
     """The groups that this node serves only if no node is healthy."""
+    losses: Annotated[tuple[float, ...], SPARSE] = ()
+    """For each peer that is heard, the share of its last heartbeats that were lost. Empty if none were."""
+
+    @property
+    def is_losing(self) -> bool:
+        """Whether heartbeats of all peers are lost, too many for chance. The cause is then on this node's link."""
+        return min(self.losses, default=0.0) >= _NOTABLE_LOSS
 
     @property
     def heard(self) -> set[NodeId]:

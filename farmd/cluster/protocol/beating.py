@@ -36,18 +36,19 @@ def send_now(state: State, now_ns: int, to: NodeId | None, *, is_for_voters: boo
     state.out.append(Send(to, message, _note_astray(state, now_ns) if to is None else None, without))
 
 
-def send_regular(state: State, now_ns: int) -> None:
-    """Send the heartbeat that is due."""
+def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
+    """Send the heartbeat that is due. `is_extra`: see `hurrying`."""
     pace = state.pace
     pace.spared = _spared(state, now_ns)
     _hear_by_voters(state, now_ns, pace.spared)
     message, astray = _heartbeat(state, now_ns), _note_astray(state, now_ns)
     is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
     if is_understood and pace.said is not None and _says_the_same(message, pace.said):
-        _repeat(state, pace.said, tuple(one.seq for one in message.heard))
+        _repeat(state, pace.said, tuple(one.seq for one in message.heard), is_extra=is_extra)
     else:
         pace.said, pace.repeats = message, 0
-        state.out.append(Send(None, message, astray, is_routine=is_understood and state.me not in state.voters))
+        is_routine = is_understood and state.me not in state.voters and not message.starved
+        state.out.append(Send(None, message, astray, is_routine=is_routine, is_extra=is_extra))
 
 
 def send_again(state: State, now_ns: int, said: Heartbeat, heard: tuple[Peer, ...]) -> None:
@@ -63,6 +64,16 @@ def hears_spared(state: State, now_ns: int) -> bool:
     heard_ns, direct_ns = now_ns - state.contact_ns, _turns_ago_ns(state, now_ns)
     peers = map(state.peers.__getitem__, spared)
     return all(peer.heard_ns >= heard_ns and peer.direct_ns >= direct_ns for peer in peers)
+
+
+def overdue_ns(state: State) -> int:
+    """The age at which a heartbeat should have been echoed. Without a loss, that takes at most two intervals.
+
+    A lease of more than five heartbeats can wait longer. With a short heartbeat it has to: otherwise every timer that
+    is late by a few milliseconds would begin a detour, and a node on a detour never rests.
+    """
+    beats_ns = state.heartbeat_ns * 5 // 2
+    return max(beats_ns, min(state.view.lease_ns - beats_ns, state.contact_ns))
 
 
 def _count(state: State, now_ns: int) -> None:
@@ -100,6 +111,7 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
         config_ids=state.offers(),
         reads_repeats=True,
         sparing=_is_sparing(state, now_ns),
+        starved=now_ns < state.pace.starved_until_ns,
     )
 
 
@@ -110,13 +122,14 @@ def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
     return named(new) == named(old) and replace(new, seq=old.seq, heard=old.heard) == old
 
 
-def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...]) -> None:
+def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...], *, is_extra: bool = False) -> None:
     pace = state.pace
     pace.repeats += 1
     without = pace.spared if pace.repeats >= _NEWS_REPEATS else frozenset()
     if without:  # One of them by turns, so that none keeps old news, and a broken way between two nodes shows.
         without -= {sorted(without)[(pace.repeats + state.me) % len(without)]}
-    state.out.append(Send(None, Repeat(said, state.seq, heard_seqs), pace.astray, without, is_routine=True))
+    repeat = Repeat(said, state.seq, heard_seqs)
+    state.out.append(Send(None, repeat, pace.astray, without, is_routine=not said.starved, is_extra=is_extra))
 
 
 # ---- sparing ----
@@ -175,12 +188,9 @@ def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
     A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
     we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot
     the peer may name an old heartbeat although it gets the new ones (`Peer.heard`).
-
-    A lease of more than five heartbeats can wait longer. With a short heartbeat it has to: otherwise every timer that
-    is late by a few milliseconds would begin a detour, and a node on a detour never rests.
     """
     beat_ns = state.heartbeat_ns
-    oldest_ns = max(beat_ns * 5 // 2, min(state.view.lease_ns - beat_ns * 5 // 2, state.contact_ns))
+    oldest_ns = overdue_ns(state)
     is_named = peer.mine is not None and peer.ballot == state.view.ballot
     sent_ns = state.lease.sent_ns(peer.mine_seq) if is_named else None
     has_lost_us = peer.mine is None and peer.mutual_ns != NEVER_NS

@@ -12,7 +12,8 @@ ballots carry the boot id of their proposer.
 **Rules.** H is the heartbeat, L the lease, rho the `clock_error`, Lp = L(1+rho)/(1-rho) the promise.
 
 1. *Heartbeat.* Every H, and at once when something changed, send who I am, my view, whom I hear, and whose heartbeats
-   I stand by (echoes). The clock is read before sending. `beating` and `resting` make that cheap.
+   I stand by (echoes). The clock is read before sending. `beating` and `resting` make that cheap, and
+   `hurrying` sends more while many are lost.
 2. *Support.* A voter that gets a heartbeat under its own ballot, from a node that hears it, promises to stand by that
    node for Lp and echoes the heartbeat. Otherwise neither. Lp counts from the arrival, or from any later time.
 3. *Lease.* When a majority of *clear* voters (rule 6) has echoed a heartbeat under the view that I have adopted, my
@@ -55,6 +56,7 @@ from farmd.cluster.protocol import alone
 from farmd.cluster.protocol.asking import Asker, Inbox
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.handover import Handover, export_state, import_state
+from farmd.cluster.protocol.hurrying import note_heartbeat
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw
@@ -209,6 +211,8 @@ class Node:
             return self._done()
         if is_due := now_ns >= self._next_beat_ns:
             self._beat(now_ns)
+        elif now_ns >= state.pace.extra_ns:
+            beat_regularly(state, now_ns, is_extra=True)
         self._election.step(now_ns)
         if is_due and self._election.is_idle and not self._asker.is_asking():
             state.pace.rest = find_rest(state, now_ns)
@@ -233,6 +237,7 @@ class Node:
             alone.next_ns(state),
             self._halt_ns,
             state.replay_ns,
+            state.pace.extra_ns,
             state.fitness.next_ns(),
         ]
         if state.lease.deadline_ns:
@@ -385,8 +390,12 @@ class Node:
         state, heartbeat, before = self._state, message.of, peer.last
         if heartbeat is not before or arrived_ns - peer.heard_ns > state.contact_ns:
             state.pace.rest = None
+        # Around news, a peer also spends numbers on heartbeats for others. So does one that spares us.
+        is_gap = message.seq > peer.seq + 1 and heartbeat is before and self.expects_each_heartbeat(peer.id)
         if not peer.accept(arrived_ns, message, state.me, state.boot):
             return
+        peer.note_gap(is_gap)
+        note_heartbeat(state, now_ns, peer)
         if heartbeat is not before:
             if told(heartbeat) != told(before):
                 guard(state)

@@ -72,7 +72,7 @@ def _is_well_leased(state: State, now_ns: int) -> bool:
 def _is_settled(state: State) -> bool:
     voter_set = state.view.voter_set
     is_changing = state.writing is not None or state.disk != voter_set or voter_set.lists != (state.settings.voters,)
-    is_moving = min(state.replay_ns, state.fitness.next_ns()) < FAR_NS
+    is_moving = min(state.replay_ns, state.fitness.next_ns(), state.pace.extra_ns) < FAR_NS
     is_special = state.leaving or state.unfit or state.alone or state.wants_vote or bool(state.vote_until_ns)
     return state.started and state.clear and not (is_changing or is_moving or is_special)
 

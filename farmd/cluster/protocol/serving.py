@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from farmd.cluster.protocol.beating import send_now, send_regular
+from farmd.cluster.protocol.hurrying import plan_extra_beat
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
@@ -34,9 +35,10 @@ def beat(state: State, now_ns: int, to: NodeId | None = None, *, is_for_voters: 
     _echo_own(state, now_ns)
 
 
-def beat_regularly(state: State, now_ns: int) -> None:
+def beat_regularly(state: State, now_ns: int, *, is_extra: bool = False) -> None:
     """As `beat`, for the heartbeat that is due."""
-    send_regular(state, now_ns)
+    plan_extra_beat(state, now_ns)
+    send_regular(state, now_ns, is_extra=is_extra)
     _echo_own(state, now_ns)
 
 

@@ -59,6 +59,7 @@ class MemberStates:
             founded=state.disk is not None,
             voters=VoterSetStatus(state.view.voter_set, self._differs_since_ns, late),
             is_asking=is_asking,
+            losses=_losses(state, now_ns),
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
@@ -82,6 +83,11 @@ class MemberStates:
             config_ids=last.config_ids if last else (),
             unavailable=last.unavailable if last else b"",
         )
+
+
+def _losses(state: State, now_ns: int) -> tuple[float, ...]:
+    heard = (peer for peer in state.peers.values() if _present(state, now_ns, peer))
+    return tuple(round(peer.loss, 2) for peer in heard if peer.id not in state.pace.spared)
 
 
 def _writing(state: State, now_ns: int) -> frozenset[NodeId]:

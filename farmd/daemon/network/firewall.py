@@ -96,11 +96,13 @@ class FirewallMonitor(Controller):
         emit: EmitEvent,
         by_nat: Callable[[], Sequence[Listener]] = tuple,
         is_probed: Callable[[NodeId], bool] = lambda _: False,
+        is_link_full: Callable[[], bool] = lambda: False,
     ) -> None:
         """`by_nat` returns the ports that only NAT serves on this server. `is_probed`: see `ServiceProbes`."""
         super().__init__(emit)
         self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
         self._by_nat, self._is_probed = by_nat, is_probed
+        self._is_link_full = is_link_full
         self._untested: list[int] = []
         """Ports that NAT passes on for the VIP, but not for this server's own address, which its peer tries."""
         self._config, self._engine, self._nodes = config, engine, nodes
@@ -161,6 +163,8 @@ class FirewallMonitor(Controller):
         for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
             if not await _is_dropped(peer, pair.port) or peer.id not in (await self._engine.report()).heard:
                 return None
+        if self._is_link_full():
+            return None
         return MIRROR_PORT_CLOSED(module=module.name, me=me.name, port=pair.port, peer=peer.name)
 
     async def _ask(self, member: Member) -> list[_ClosedPort]:
@@ -188,6 +192,8 @@ class FirewallMonitor(Controller):
             silent = [port for port in silent if await _is_dropped(member, port)]
         if others_in_turn(self._config, await self._engine.report())[:1] != [member]:
             return [], []  # If `member` has just died, its silence proves nothing.
+        if self._is_link_full():
+            silent = []
         return silent, [
             _Refusal(rule=f"tcp port {port}", served=True, why="", refused_by=member.name, port=port, at_ns=boot_ns())
             for port, error in errors.items()

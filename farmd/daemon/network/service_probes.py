@@ -71,6 +71,7 @@ class ServiceProbes(Controller):
         served: Callable[[], Collection[Listener]],
         leave: Callable[[Mapping[str, Finding]], None],
         emit: EmitEvent,
+        is_link_full: Callable[[], bool],
     ) -> None:
         """`links` returns the service interfaces; `served` the ports that a socket or NAT serves here.
 
@@ -88,6 +89,7 @@ class ServiceProbes(Controller):
         self._probed_s: dict[int, float] = {}
         self._inherited_rules: frozenset[int] | None = None
         self._leave = leave
+        self._is_link_full = is_link_full
         self._vips = frozenset(config.vips)
         self._networks: Networks = {}
         self._heartbeat_links: Sequence[InterfaceFacts] = ()
@@ -199,6 +201,8 @@ class ServiceProbes(Controller):
             return
         for rule, outcome in (pair for outcomes in found for pair in outcomes.items()):
             self._answered_s = now_s
+            if outcome is Outcome.SILENT and self._is_link_full():
+                continue
             if rule in rules:
                 self._verdicts.note(rule.index, outcome.for_client)
             if rule in ports and (counted := self._ports.counted(rule, outcome, now_s)):
@@ -264,7 +268,8 @@ class ServiceProbes(Controller):
             hops = [(router, by_index[index]) for router, index in next_hops(ends) if index in by_index]
             self._routers[version] = [router for router, _ in hops]
             if said := await asyncio.gather(*(answers(*hop) for hop in hops)):
-                self._verdicts.note(subject, Outcome.ANSWERED if all(said) else Outcome.SILENT)
+                if all(said) or not self._is_link_full():
+                    self._verdicts.note(subject, Outcome.ANSWERED if all(said) else Outcome.SILENT)
             else:
                 self._verdicts.forget([subject])
 

@@ -175,11 +175,13 @@ class Transport:
         to: NodeId | None,
         astray: frozenset[NodeId] | None = None,
         without: frozenset[NodeId] = frozenset(),
+        *,
+        is_extra: bool = False,
     ) -> None:
         """Send to one peer, or (None) to all but `without`, over every network, whether that is up or not.
 
         The peers in `astray` get it in broadcast frames as well. That also holds for later datagrams, until a call
-        names another set.
+        names another set. `is_extra`: this datagram goes in no broadcast frame.
         """
         if astray is not None and astray != self._astray:
             self._astray = astray
@@ -187,9 +189,9 @@ class Transport:
         for peer in self._routes.keys() - without if to is None else (to,):
             for own, address in self._routes.get(peer, ()):
                 self._send(own, address, datagram)
-                if peer in self._astray:
+                if peer in self._astray and not is_extra:
                     self._frames.send(own.getsockname(), address, datagram)
-            if self.segment.wire is not None and (peer in self._astray or self.segment.is_needed):
+            if self.segment.wire is not None and not is_extra and (peer in self._astray or self.segment.is_needed):
                 self._send_by_segment(datagram)
 
     def _send_by_segment(self, datagram: bytes) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.messages import Heartbeat
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 from farmd.model.nodes import NodeId
 
 
@@ -33,4 +34,7 @@ class BeatPace:
     """The peers with which this node exchanges heartbeats only now and then."""
     astray: frozenset[NodeId] = frozenset()
     """The peers that get broadcast frames."""
+    starved_until_ns: int = NEVER_NS
+    extra_ns: int = FAR_NS
+    """When the next extra heartbeat is due (`hurrying`)."""
     rest: NodeRest | None = None

@@ -12,6 +12,7 @@ from farmd.model.view import NO_BALLOT, Ballot, VoterSet
 
 _SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
 """How long a silent peer gets broadcast frames, and how long they go on after the last reason for them."""
+_LOSS_SAMPLES = 32
 
 
 def boot_tag(boot: BootId) -> int:
@@ -63,6 +64,8 @@ class Peer:
     """When we last helped it to a view that it missed."""
     astray_ns: int = NEVER_NS
     """When it last seemed that what we send does not reach it."""
+    loss: float = 0.0
+    """The share of its last heartbeats that came after a gap. So one outage counts once, however long it was."""
 
     @property
     def ballot(self) -> Ballot:
@@ -115,6 +118,10 @@ class Peer:
         if arrived_ns > self.heard_ns:
             self.heard_ns = arrived_ns
         return True
+
+    def note_gap(self, is_gap: bool) -> None:
+        """Its newest heartbeat has come after a lost one, or not."""
+        self.loss += (is_gap - self.loss) / _LOSS_SAMPLES
 
     def in_contact(self, arrived_ns: int, gap_ns: int) -> None:
         """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time again."""

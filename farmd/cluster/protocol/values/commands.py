@@ -88,6 +88,8 @@ class Send:
     """If `to` is None: the members that do not get it."""
     is_routine: bool = False
     """The receivers need not wake for it (`Node.may_doze`)."""
+    is_extra: bool = False
+    """One of many (`hurrying`). It goes in no broadcast frame, because switches limit those."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,3 +196,5 @@ class NodeStatus:
     voters: VoterSetStatus
     is_asking: bool
     """A request that this node got is neither carried out nor given up yet."""
+    losses: tuple[float, ...] = ()
+    """`Peer.loss` of each peer that is heard, and not spared."""

@@ -102,6 +102,8 @@ class Heartbeat:
     """It understands `Repeat` and routine datagrams. An engine of release 80bd2e1d does not."""
     sparing: bool = False
     """It serves and does not vote. So it needs the heartbeats of other such nodes only now and then (`beating`)."""
+    starved: bool = False
+    """It loses heartbeats, and asks for extra ones (`hurrying`). An engine of release 8c51dd8b sends none."""
 
 
 class Repeat(NamedTuple):
@@ -253,7 +255,7 @@ _BOOLS = b"\x00\x01"
 _MAX_REQUESTS = 2 * MAX_NODES
 _FLAGS = (
     "started", "clear", "proposes", "leased", "holding", "alone", "leaving", "unfit", "counted", "deaf", "writing",
-    "reads_repeats", "sparing",
+    "reads_repeats", "sparing", "starved",
 )  # fmt: skip
 _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
