@@ -117,7 +117,7 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 	struct farm_syns *syns = memory;
 	uint64_t next = __atomic_load_n(&syns->next, __ATOMIC_ACQUIRE);
 	struct farm_syn syn;
-	int refused = 0;
+	int refused = 0, reason;
 
 	*answered = 0;
 	for (; at < next && most; at++) {
@@ -131,7 +131,11 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 			    .ctx_in = &context, .ctx_size_in = sizeof(context));
 
 		most--;
-		if (classify_syn(programs->explain, &syn) == FARM_DROP_NO_LISTENER) {
+		reason = classify_syn(programs->explain, &syn);
+		if (reason == FARM_DROP_FRESH_UNKNOWN ||
+		    reason == FARM_SENT_TO_PREVIOUS) // the old owner has answered it
+			continue;
+		if (reason == FARM_DROP_NO_LISTENER) {
 			if (!refused++)
 				classify_syn(programs->filter, &syn);
 			continue;

@@ -22,7 +22,7 @@
 // The decision, for a packet whose bucket has this state:
 //
 //   packet            own       own + fresh                      held                             none
-//   opening           accept    accept                           drop, unless a socket claims it  drop
+//   opening           accept    accept, unless a holder answered drop, unless a socket claims it  drop
 //   following, error  accept    accept if a socket claims it     accept if a socket claims it     drop
 //   datagram          accept    accept                           drop                             drop
 //   ... of a session  accept    see sessions.h                   see sessions.h                   drop
@@ -48,6 +48,8 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 	if (p->segment == DATAGRAM)
 		return state & FARM_OWN ? FARM_ACCEPT_FRESH_NEW : FARM_DROP_HELD_NEW;
 	if (p->segment == OPENING && state & FARM_OWN) {
+		if (farm_is_half_open_elsewhere(&copy))
+			return FARM_DROP_FRESH_UNKNOWN;
 		if (act)
 			farm_note_beginning(ctx, &copy, place, 1);
 		return FARM_ACCEPT_FRESH_NEW;

@@ -244,6 +244,12 @@ enum farm_whereabouts {
 	FARM_SYN_ELSEWHERE = 4, // the owner got a SYN, though a connection of these ports is here
 };
 
+// See farm_is_half_open_elsewhere().
+enum farm_half_open_constant {
+	FARM_HALF_OPEN_PLACE = 0x80001, // as the place of a session, beyond all buckets
+	FARM_HALF_OPEN_S = 4,		// the other node sends its SYN-ACK again after 1 and 3 s
+};
+
 struct farm_session {
 	__u64 seen_ns;	// CLOCK_BOOTTIME of its last datagram, or of the first time that the segment below came
 	__u32 place;	// group * FARM_BUCKETS + bucket

@@ -62,7 +62,7 @@ static __always_inline int request_takes(struct bpf_sock *sk, const struct packe
 
 	if (p->segment == ICMP_ERROR)
 		return 1;
-	if (p->segment == OPENING) // the owner answers it; a second SYN-ACK from here would only confuse
+	if (p->segment == OPENING) // the owner may answer it; if not, our stack's timer does
 		return 0;
 	if (!tcp || !(tcp_flags(tcp) & TCP_ACK))
 		return 1;
@@ -170,6 +170,18 @@ __noinline int farm_note_beginning(frame_context *ctx, const struct packet *p, _
 	else
 		return 0;
 	return bpf_map_update_elem(&farm_sessions, &ends, &session, BPF_ANY);
+}
+
+// Whether another node has answered this SYN before it gave the bucket away, as its engine has told ours. That node's
+// stack repeats its SYN-ACK. A second one from here would have other numbers, and a stateful firewall follows only one.
+// The client's next segment ends this, because farm_is_unanswered() writes the session anew.
+__noinline int farm_is_half_open_elsewhere(const struct packet *p)
+{
+	struct farm_session_ends ends = {};
+	const struct farm_session *known = p ? find_session(p, &ends) : NULL;
+
+	return known && known->place == FARM_HALF_OPEN_PLACE &&
+	       bpf_ktime_get_boot_ns() - known->seen_ns < FARM_HALF_OPEN_S * 1000000000ULL;
 }
 
 // Whether no node answers this connection any more. A live node may have connections of this fresh bucket, and so may

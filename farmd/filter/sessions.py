@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import reduce
 from ipaddress import IPv6Address
@@ -71,6 +71,13 @@ def note(
                 if lib.bpf_map_update_elem(pinned.fd, key, ffi.new("struct farm_session *", value), 0) < 0:
                     raise kernel_error("connections that NAT passes on", ffi.errno, "cannot be noted")
     return dead
+
+
+def note_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnection], now_ns: int) -> None:
+    """Another node has answered these clients' SYNs, so the filter drops them for a while. Errors are ignored."""
+    value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_HALF_OPEN_PLACE})
+    for connection in connections:
+        lib.bpf_map_update_elem(sessions.fd, _key(connection), value, 0)
 
 
 @contextmanager

@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
+from farmd.filter.sessions import note_half_open_elsewhere
 from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
+from farmd.model.rules import ClientConnection
 
 _ROOM = int(lib.FARM_GROUPS) * BITMAP_BYTES
 
@@ -23,6 +26,11 @@ class KernelSyns:
         self._programs = {name: open_pin(Program, pin_dir / name) for name in ("filter", "explain", "replay")}
         fds = {name: program.fd for name, program in self._programs.items()}
         self._fds = ffi.new("struct farm_programs *", fds)
+        self._sessions = open_pin(Map, pin_dir / "sessions")
+
+    def leave_alone(self, connections: Iterable[ClientConnection], now_ns: int) -> None:
+        """Another node has answered these SYNs. They are not replayed, nor accepted if they come again soon."""
+        note_half_open_elsewhere(self._sessions, connections, now_ns)
 
     def first(self, since_ns: int) -> int:
         """The number of the oldest SYN that came at `since_ns` (CLOCK_BOOTTIME) or later."""
@@ -43,5 +51,6 @@ class KernelSyns:
         """Let go of the filter, which goes on as it is."""
         ffi.release(self._syns)
         self._memory.close()
+        self._sessions.close()
         for program in self._programs.values():
             program.close()

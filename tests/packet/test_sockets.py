@@ -6,7 +6,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -18,6 +18,8 @@ from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
 from farmd.filter.sessions import ANYBODY, note, sessions_since
+from farmd.filter.syns import KernelSyns
+from farmd.host.net import sockets
 from farmd.model.rules import ClientConnection
 from tests.packet.rig import CLIENT_MAC, NODE_MAC, VIRTUAL_MAC, Rig, expect
 from tests.support.packet.sockets import (
@@ -170,6 +172,24 @@ def test_a_half_open_connection_leaves_what_another_node_opened(rig: Rig, versio
 def test_a_syn_sent_again_has_one_answer(rig: Rig, version: int) -> None:
     with half_open(rig, version, 42003) as (stranger, _):
         again = stranger.frame(42003, "S", seq=100)
+        check(rig, version, again, held="drop-held-new", fresh="accept-fresh-new")
+
+
+def test_a_syn_that_the_old_owner_has_answered_is_left_to_it_for_a_while(rig: Rig, version: int) -> None:
+    with half_open(rig, version, 42005) as (stranger, _), closing(KernelSyns(rig.pin_dir)) as syns:
+        (found,) = (one for one in rig.run(sockets.half_open, [ip_address(VIP[version])], 99) if one.cport == 42005)
+        # This node now stands for the new owner, which has no socket.
+        told = [ClientConnection(found.client, 42006, found.vip, found.vport)]
+        again = stranger.frame(42006, "S")
+
+        syns.leave_alone(told, boot_ns())
+        check(rig, version, again, held="drop-held-new", fresh="drop-fresh-unknown")
+        check(rig, version, stranger.frame(42007, "S"), held="drop-held-new", fresh="accept-fresh-new")
+
+        check(rig, version, stranger.frame(42006, "A", ack=1), **AWAY)
+        check(rig, version, again, held="drop-held-new", fresh="accept-fresh-new")
+
+        syns.leave_alone(told, boot_ns() - 4 * 10**9)
         check(rig, version, again, held="drop-held-new", fresh="accept-fresh-new")
 
 

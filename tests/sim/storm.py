@@ -70,6 +70,10 @@ class Storm:
     def begin(self) -> None:
         """Set the background of bad weather and schedule the faults."""
         world, rng = self._world, self._random
+        # Extra heartbeats are dear to simulate, and save the leases whose end a storm is there to try.
+        # So of eight storms, one has them on all nodes and one on every second node.
+        names = sorted(world.hosts)
+        world.never_hurry({5: [], 6: names[::2]}.get(world.seed % 8, names))
         network = world.network
         network.loss = rng.choice((0.0, 0.02, 0.1, 0.3))
         network.duplication = rng.choice((0.0, 0.1))

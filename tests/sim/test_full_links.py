@@ -5,11 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.cluster.protocol import core, serving
 from farmd.model.events import EventType
 from farmd.model.nodes import NodeId
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
-from tests.sim.patching import patched
 from tests.sim.world import MS, SECOND, Farm, World
 
 
@@ -41,10 +39,10 @@ def test_no_node_is_lost_and_the_extra_heartbeats_end_with_the_loss(farm: Farm) 
 
 
 def test_without_extra_heartbeats_the_same_loss_ends_leases() -> None:
-    with patched([(serving, "plan_extra_beat", lambda *_: None), (core, "note_heartbeat", lambda *_: None)]):
-        world = formed(Farm(3))
-        fill_links(world)
-        wait(world, 4 * SECOND)
+    world = formed(Farm(3))
+    world.never_hurry(world.everyone)
+    fill_links(world)
+    wait(world, 4 * SECOND)
     assert EventType.LEASE_LOST in told(world, 0)
 
 

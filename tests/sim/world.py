@@ -11,10 +11,11 @@ import heapq
 import json
 import random
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.handover import Handover
+from farmd.cluster.protocol.memory.pace import BeatPace
 from farmd.cluster.protocol.serving import vouch
 from farmd.cluster.protocol.values.commands import (
     Command,
@@ -23,13 +24,14 @@ from farmd.cluster.protocol.values.commands import (
     Happened,
     Remember,
     Send,
+    TellHalfOpen,
     WriteBitmaps,
     WriteLease,
     WriteTables,
 )
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.requests import Request, SetWeight
-from farmd.cluster.protocol.values.settings import FAR_NS, Settings
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.config.farm.values import Profile, Timing
 from farmd.model.bitmaps import CLOSED
 from farmd.model.buckets import BUCKETS
@@ -117,12 +119,21 @@ class File:
         return tuple(Placed("vip", port, port, *service) for port, service in enumerate(self.services) if service.way)
 
 
+class UnhurriedPace(BeatPace):
+    """Of a node that sends no extra heartbeats and asks for none, as in release 8c51dd8b."""
+
+    extra_ns = property(lambda _: FAR_NS, lambda *_: None)
+    starved_until_ns = property(lambda _: NEVER_NS, lambda *_: None)
+
+
 class World:
     """A farm in virtual time; everything in it follows from `seed`."""
 
     def __init__(self, seed: int, farm: Farm) -> None:
         self.random = random.Random(seed)
+        self.seed = seed
         self.farm = farm
+        self._unhurried: set[NodeId] = set()
         self.now_ns = 0
         self.network = Network()
         self.events: list[tuple[int, NodeId, Event]] = []
@@ -216,7 +227,16 @@ class World:
         host.node = Node(
             newest, boot, local, voter_set=host.voter_set, older=older[0] if older else None, handover=handover
         )
+        self.never_hurry(self._unhurried & {name})
         self._tick(host)
+
+    def never_hurry(self, names: Iterable[NodeId]) -> None:
+        """These servers' engines have an `UnhurriedPace` from now on."""
+        for name in names:
+            self._unhurried.add(name)
+            if (node := self.hosts[name].node) is not None:
+                pace = node._state.pace
+                node._state.pace = UnhurriedPace(*(getattr(pace, one.name) for one in fields(pace)))
 
     def boot_all(self) -> None:
         for name in self.hosts:
@@ -421,6 +441,7 @@ class World:
 
     def _execute(self, host: Host, commands: list[Command] | list[object]) -> None:
         changed = False
+        commands = [command for command in commands if type(command) is not TellHalfOpen]  # There are no sockets.
         broken_off = self._broken_off(host, commands)
         for place, command in enumerate(commands):
             if place == broken_off or (self.mid_stall and self.random.random() < self.mid_stall):

@@ -34,6 +34,7 @@ from farmd.cluster.engine.config_store import EngineStart, KeyedConfig
 from farmd.cluster.engine.filter_controls import FilterControls, FilterWriter
 from farmd.cluster.engine.kernel.announcer import Announcer, Whereabouts
 from farmd.cluster.engine.kernel.directed import Directed
+from farmd.cluster.engine.kernel.half_open import HalfOpenTeller
 from farmd.cluster.engine.kernel.listener_guard import ListenerGuard
 from farmd.cluster.engine.kernel.reachability import ServiceWatch, service_interfaces
 from farmd.cluster.engine.kernel.replayer import Replayer
@@ -65,13 +66,14 @@ from farmd.cluster.protocol.values.commands import (
     Remember,
     ReplaySyns,
     Send,
+    TellHalfOpen,
     WantVote,
     WriteBitmaps,
     WriteLease,
     WriteRoutes,
     WriteTables,
 )
-from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, TrafficReports, heartbeat_in
+from farmd.cluster.protocol.values.messages import ClusterMessage, HalfOpen, Macs, TrafficReports, heartbeat_in
 from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS
 from farmd.config.farm.keyring import KeyRing
@@ -79,6 +81,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.engine import ENGINE_FAILED, UNKNOWN_ENGINE_CALL
 from farmd.findings.finding import Finding
 from farmd.model.nodes import BootId, NodeId
+from farmd.model.rules import Protocol
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, ConfigId
 
@@ -156,6 +159,8 @@ class Engine:
         places = Whereabouts(config.shared_vips, names if config.filters else (), config.shared_mac)
         self._announcer = Announcer(places, self._filter.has_lease, lambda: self._node.speaks)
         self._replayer = None if controls.syns is None else Replayer(controls.syns, self._emit)
+        self._syns = controls.syns
+        self._half_open = HalfOpenTeller(partial(self._send, to=None))
         self._listeners = None
         if controls.guard is not None:
             self._listeners = ListenerGuard(controls.guard, self._mark_unavailable, self._emit, self._replayer)
@@ -253,6 +258,9 @@ class Engine:
             if message.wants_reply and self._may_ask_for_traffic:
                 self._may_ask_for_traffic = False  # Events would pile up while no daemon listens.
                 self._server.publish({"type": TRAFFIC_WANTED, "text": "", "data": {}})
+        elif isinstance(message, HalfOpen):
+            if self._syns is not None:
+                self._syns.leave_alone(message.connections, arrived_ns)
         elif not isinstance(message, Macs):
             if commands := self._node.receive(now, sender, message, arrived_ns):
                 self._carry_out(commands)
@@ -333,6 +341,8 @@ class Engine:
                     self._filter.write(bitmaps)
                 case ReplaySyns() if self._replayer is not None:
                     self._replayer.begin(command)
+                case TellHalfOpen(groups):
+                    self._tell_half_open(groups)
                 case GuardClients() if self._listeners is not None:
                     self._listeners.others_could_take(command)
                 case WriteTables(config_id):
@@ -361,6 +371,11 @@ class Engine:
     def _send(self, message: ClusterMessage, to: NodeId | None) -> None:
         for datagram in self._channel.seal(message):
             self._transport.send(datagram, to)
+
+    def _tell_half_open(self, groups: frozenset[int]) -> None:
+        if self._tables is not None and (config := self._configs.get(self._tables.active)) is not None:
+            rules = [rule for rule in config.rules if rule.group in groups and rule.protocol is Protocol.TCP]
+            self._half_open.tell(rules, config.settings.timing.heartbeat_ns // 10)
 
     def _write_tables(self, config_id: ConfigId) -> None:
         config = self._configs[config_id]

@@ -8,16 +8,20 @@ unanswered SYNs are given to our stack:
   is gone, or it was this node.
 - *Later*, if the old owner lives: it may have answered just before it let go, and the client's next segment, which
   would show that, is on its way. The SYNs that came after the old owner let go are replayed first. Older SYNs wait
-  until distant clients have had time to send their next segment, too. A second answer does no harm (the filter sends
-  the client's ACK to the node that it belongs to), but it is work for nothing, and noise on the client's side.
+  until distant clients have had time to send their next segment, too.
+
+A second answer can make a client behind a stateful firewall hang. So an old owner that still serves its connections
+also names the SYNs that it has answered, and the filters leave those alone. That message may be lost or incomplete.
 """
 
 from __future__ import annotations
 
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.commands import ReplaySyns
+from farmd.cluster.protocol.values.commands import ReplaySyns, TellHalfOpen
 from farmd.cluster.protocol.values.settings import FAR_NS
+from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import bitmap_from_bits
+from farmd.model.unavailability import Unavailability
 
 LOOK_BACK_NS = 4_000_000_000
 """Clients send a SYN again 1, 3 and 7 s after the first, so every waiting client has sent one within this time."""
@@ -27,6 +31,17 @@ LONG_TRIP_NS = 1_000_000_000
 """By then all answered clients have sent their next segment."""
 SPREAD_NS = 20_000_000
 """The old owner lets go at most so long before this node adopts the view."""
+
+
+def tell_half_open(state: State, before: tuple[Bitmaps, ...]) -> None:
+    """Call it after a release; `before` are the bitmaps until then. Clients that would get no answer here must move."""
+    causes = dict(enumerate(state.fitness.said))
+    groups = set()
+    for group, (old, new) in enumerate(zip(before, state.bitmaps, strict=False)):
+        if old.own & new.held and causes.get(group) != Unavailability.NO_LISTENER:
+            groups.add(group)
+    if groups and not state.unfit:
+        state.out.append(TellHalfOpen(frozenset(groups)))
 
 
 def replay(state: State, now_ns: int, before: tuple[int, ...]) -> None:

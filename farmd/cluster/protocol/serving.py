@@ -14,7 +14,7 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
 from farmd.cluster.protocol.penalty import guard
-from farmd.cluster.protocol.replaying import replay, replay_elsewhere
+from farmd.cluster.protocol.replaying import replay, replay_elsewhere, tell_half_open
 from farmd.cluster.protocol.values.commands import Announce, Send, WriteBitmaps, WriteLease, WriteRoutes, WriteTables
 from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
@@ -76,7 +76,9 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     kept = tuple(
         CLOSED if keep_nothing else release(group, share) for group, share in zip(bitmaps, shares, strict=True)
     )  # fmt: skip
+    before = state.bitmaps
     write(state, without_taken(state, view, config, kept))
+    tell_half_open(state, before)
     use_config(state, now_ns, config)
     if state.alone:
         end_alone(state)

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address
+from itertools import islice
 
 from farmd.base.errors import FarmError, reason
 from farmd.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
@@ -73,6 +74,7 @@ _STATES = {
     12: SocketState.SYN_RECEIVED,  # the kernel's own number for a half-open connection without a full socket
 }
 _ALL_STATES = sum(1 << number for number in _STATES)
+_HALF_OPEN_STATES = sum(1 << number for number, state in _STATES.items() if state is SocketState.SYN_RECEIVED)
 _OPEN_STATES = sum(1 << number for number, state in _STATES.items() if state is not SocketState.TIME_WAIT)
 
 
@@ -107,6 +109,13 @@ def connections(vips: Collection[Address], ports: range = ALL_PORTS) -> list[Con
         if connection := reader.read(data, start):
             found.append(connection)
     return found
+
+
+def half_open(vips: Collection[Address], most: int) -> list[Connection]:
+    """Those of the first `most` half-open sockets whose own end is in `vips`. Raises KernelError."""
+    reader = ConnectionReader(vips)
+    messages = islice(dump_both_families(_OLD_QUERY.pack(_HALF_OPEN_STATES)), most)
+    return [connection for data, start, _ in messages if (connection := reader.read(data, start))]
 
 
 class ConnectionReader:

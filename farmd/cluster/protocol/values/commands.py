@@ -44,6 +44,13 @@ class ReplaySyns:
 
 
 @dataclass(frozen=True, slots=True)
+class TellHalfOpen:
+    """Buckets of these groups were just released. Tell the peers which SYNs this node has answered."""
+
+    groups: frozenset[int]
+
+
+@dataclass(frozen=True, slots=True)
 class GuardClients:
     """Do not refuse new clients of these groups, by number: another node takes them, as it can serve more rules."""
 
@@ -120,6 +127,7 @@ Command = (
     | Remember
     | WriteRoutes
     | ReplaySyns
+    | TellHalfOpen
     | GuardClients
     | WantVote
     | Announce

@@ -35,7 +35,7 @@ from farmd.cluster.protocol.values.binary import (
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
 from farmd.model.buckets import BUCKETS, NOBODY
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
-from farmd.model.rules import MAX_GROUPS
+from farmd.model.rules import MAX_GROUPS, ClientConnection, mapped, unmapped
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import Ballot, ConfigId, Departures, View, VoterSet
 
@@ -216,6 +216,20 @@ class TrafficReports:
     wants_reply: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class HalfOpen:
+    """The sender has answered these clients' SYNs, and has given buckets away since.
+
+    For the engine's shell. An engine of release 8c51dd8b drops it as malformed.
+    """
+
+    connections: tuple[ClientConnection, ...]
+    """At most `HALF_OPEN_AT_ONCE`."""
+
+
+HALF_OPEN_AT_ONCE = 30
+"""They fit into one datagram."""
+
 ClusterMessage = (
     Heartbeat
     | Repeat
@@ -229,6 +243,7 @@ ClusterMessage = (
     | Ask
     | Macs
     | TrafficReports
+    | HalfOpen
 )
 
 
@@ -249,6 +264,7 @@ _REQUEST_ID = struct.Struct(">BQI")
 _REQUEST = struct.Struct(">BBBBI")
 """Kind, node, weight, group, `Ask.after`. With weight 1, a drain begins a departure and a ready cancels it."""
 _VIEW = struct.Struct(">BQQB")
+_CONNECTION = struct.Struct(">16sH16sH")
 _MAC_BYTES, _MAX_MACS = 6, 8
 _NO_GROUP = 255
 _BOOLS = b"\x00\x01"
@@ -420,6 +436,16 @@ def _read_ask(reader: Reader) -> Ask:
     return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)
 
 
+def _connection(connection: ClientConnection) -> bytes:
+    client, vip = mapped(connection.client), mapped(connection.vip)
+    return _CONNECTION.pack(client, connection.client_port, vip, connection.vip_port)
+
+
+def _read_connection(reader: Reader) -> ClientConnection:
+    client, client_port, vip, vip_port = _CONNECTION.unpack(reader.block(_CONNECTION.size))
+    return ClientConnection(unmapped(client), client_port, unmapped(vip), vip_port)
+
+
 def encode(message: ClusterMessage) -> bytes:
     """`message` as bytes. Invariant: `decode(encode(m)) == m`."""
     match message:
@@ -450,6 +476,8 @@ def encode(message: ClusterMessage) -> bytes:
             return b"\x0b" + b"".join(macs)
         case TrafficReports(packed, wants_reply):
             return b"\x0d" + NUMBER.pack(len(packed)) + packed + BYTE.pack(wants_reply)
+        case HalfOpen(connections):
+            return b"\x0e" + BYTE.pack(len(connections)) + b"".join(map(_connection, connections))
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
@@ -465,6 +493,7 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
     10: lambda reader: Start(reader.ballot(), *packing.unpack_holders(reader.rest())),
     11: _read_macs,
     13: lambda reader: TrafficReports(reader.block(reader.number()), reader.flag()),
+    14: lambda reader: HalfOpen(reader.many(HALF_OPEN_AT_ONCE, lambda: _read_connection(reader))),
 }
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import replace
+from ipaddress import ip_address
 
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport, PeerReport
@@ -18,6 +19,7 @@ from farmd.cluster.protocol.values.messages import (
     ClusterMessage,
     Fetch,
     Goodbye,
+    HalfOpen,
     Macs,
     PreVote,
     PreVoteReply,
@@ -34,6 +36,7 @@ from farmd.findings.catalogue.network import ENGINE_WARNING
 from farmd.model.bitmaps import Bitmaps
 from farmd.model.buckets import BUCKETS
 from farmd.model.nodes import MAX_NODES, BootId, MemberState
+from farmd.model.rules import ClientConnection
 from farmd.model.unavailability import Unavailability
 from farmd.model.view import NO_BALLOT, ConfigId, View, VoterSet
 from tests.support.cluster.formats import (
@@ -68,6 +71,7 @@ MESSAGES: tuple[ClusterMessage, ...] = (
     Ask(RequestId(TWO, BootId(12), 4), Drain(ONE)),
     Macs((b"\2\0\0\0\0\1",)),
     TrafficReports(b"ab"),
+    HalfOpen((ClientConnection(ip_address("192.0.2.7"), 40000, ip_address("192.0.2.100"), 80),)),
 )
 WRITTEN = (
     "01000000000000000b00000003010d0000002800000002010000000701000000000000000b020000000900000008010100000000000000"
@@ -87,6 +91,7 @@ WRITTEN = (
     "0902000000000000000c00000004000100ff00000000",
     "0b020000000001",
     "0d0000000000000002616200",
+    "0e0100000000000000000000ffffc00002079c4000000000000000000000ffffc00002640050",
 )
 PEER = PeerReport(TWO, MemberState.UP, 1, 2, 3, 4, (ConfigId(5),), (Unavailability.NOT_WELL,))
 REPORT = EngineReport(
