@@ -62,6 +62,8 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 		return FARM_ACCEPT_FRESH_SOCKET;
 	if (state & FARM_FRESH && farm_is_unanswered(ctx, &copy, place, state & FARM_BEREFT, act))
 		return FARM_ACCEPT_FRESH_NEW;
+	if (act && claim == NO_CLAIM && p->segment == FOLLOWING)
+		farm_note_connection(ctx, FARM_SHARED_CONNECTION);
 	if (state & FARM_OWN)
 		return FARM_DROP_FRESH_UNKNOWN;
 	if (claim == SOCKET_CLAIM)

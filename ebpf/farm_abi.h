@@ -43,7 +43,7 @@ enum farm_limit {
 	FARM_SYN_BYTES = 102,	 // of a frame: two tags, IPv6, and TCP with Linux's options. A longer SYN is not kept
 	FARM_NOTES = 65536,	 // places in which it is noted where a SYN is kept
 	FARM_ALARM_BYTES = 4096, // of the ring that alarms wait in
-	FARM_CONNECTIONS = 16384,   // of fenced groups that other nodes serve
+	FARM_CONNECTIONS = 16384,   // that other nodes serve, and whose clients can be woken
 	FARM_FENCED_CGROUPS = 512,  // see struct farm_fenced
 	FARM_PROBE_PORT = 0xff00,   // peers' probes come from this port and above
 	FARM_PROBE_PLACE = 0x80000, // as the place of a session, beyond all buckets: it is a probe
@@ -283,6 +283,11 @@ struct farm_notes {
 	__u16 slot[FARM_NOTES];
 };
 
+enum farm_connection_kind {
+	FARM_FENCED_CONNECTION = 1,
+	FARM_SHARED_CONNECTION = 2, // of any other group; it never takes the slot of a fenced one
+};
+
 // A connection that another node serves.
 struct farm_connection {
 	__u64 flow; // both ends as one number
@@ -290,7 +295,7 @@ struct farm_connection {
 	struct farm_address vip;
 	__u16 client_port; // as they lie in the packet
 	__u16 vip_port;
-	__u32 is_open;
+	__u32 is_open; // enum farm_connection_kind; 0: it is over
 };
 
 struct farm_connections {

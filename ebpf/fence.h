@@ -43,11 +43,11 @@ static __always_inline __u64 flow_of(frame_context *ctx)
 	return (client[0] * 0x9e3779b97f4a7c15ULL ^ client[1]) * 0xbf58476d1ce4e5b9ULL + load_32(tcp);
 }
 
-// The slot of a connection: the one that it has, or a free one, or the first, whose connection is then forgotten.
+// The slot of a connection: the one that it has, or a free one, or one whose connection is then forgotten.
 static __always_inline struct farm_connection *connection_slot(__u64 flow)
 {
 	__u64 home = flow * 0x9e3779b97f4a7c15ULL >> 40;
-	struct farm_connection *free = NULL, *slot;
+	struct farm_connection *free = NULL, *spare = &farm_connections.slots[home & CONNECTIONS_MASK], *slot;
 
 	for (int i = 0; i < CONNECTION_PROBES; i++) {
 		slot = &farm_connections.slots[(home + i) & CONNECTIONS_MASK];
@@ -55,12 +55,15 @@ static __always_inline struct farm_connection *connection_slot(__u64 flow)
 			return slot;
 		if (!free && !slot->is_open)
 			free = slot;
+		if (spare->is_open == FARM_FENCED_CONNECTION)
+			spare = slot;
 	}
-	return free ? free : &farm_connections.slots[home & CONNECTIONS_MASK];
+	return free ? free : spare;
 }
 
-// Remembers the connection of a segment that another node takes, until the client ends it.
-__noinline int farm_note_connection(frame_context *ctx)
+// Remembers the connection of a segment that another node takes, until the client ends it. `kind`: an enum
+// farm_connection_kind.
+__noinline int farm_note_connection(frame_context *ctx, __u32 kind)
 {
 	__u64 flow = flow_of(ctx);
 	void *end = (void *)(long)ctx->data_end;
@@ -84,8 +87,17 @@ __noinline int farm_note_connection(frame_context *ctx)
 			slot->is_open = 0;
 		return 0;
 	}
-	if (slot->flow == flow && slot->is_open)
+	if (slot->flow == flow && slot->is_open == kind)
 		return 0;
+	if (kind == FARM_SHARED_CONNECTION) {
+		if (slot->is_open == FARM_FENCED_CONNECTION)
+			return 0;
+		// Neither SYNs nor the ACKs behind a FIN may fill the table. A SYN only lets its ports count again.
+		if (is_opening(tcp) && slot->flow == flow)
+			slot->flow = 0;
+		if (is_opening(tcp) || slot->flow == flow)
+			return 0;
+	}
 	slot->is_open = 0; // the daemon (farmd/filter/fence.py) may read now, and skips a slot that is not open
 	slot->flow = flow;
 	slot->client_port = tcp->source;
@@ -97,8 +109,16 @@ __noinline int farm_note_connection(frame_context *ctx)
 		slot->client = address_of_ipv6(&ipv6->saddr);
 		slot->vip = address_of_ipv6(&ipv6->daddr);
 	}
-	*(volatile __u32 *)&slot->is_open = 1;
+	*(volatile __u32 *)&slot->is_open = kind;
 	return 0;
+}
+
+// The same for a group without a fence. A client that only receives would not notice that its node has failed. It has
+// sent bare ACKs, so requests need not be looked at.
+static __always_inline void watch_receiver(frame_context *ctx, const struct tcphdr *tcp)
+{
+	if (tcp_flags(tcp) != (TCP_ACK | TCP_PSH))
+		farm_note_connection(ctx, FARM_SHARED_CONNECTION);
 }
 
 // Not inline: the verifier then walks this loop once, and not once for each level.

@@ -30,8 +30,10 @@ __noinline __u32 farm_send_on(frame_context *ctx, __u32 group, __u32 bucket, __u
 static __always_inline void watch_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule,
 					__u32 bucket, const struct tcphdr *tcp, __u8 protocol)
 {
-	if (entry == ACT && protocol == IPPROTO_TCP)
+	if (entry == ACT && protocol == IPPROTO_TCP) {
 		watch_segment(ctx, rule->group, rule->fenced, bucket, tcp->source, is_opening(tcp));
+		watch_receiver(ctx, tcp);
+	}
 }
 
 static __always_inline enum segment plain_segment(const struct tcphdr *tcp, __u8 protocol)

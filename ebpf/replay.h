@@ -101,7 +101,7 @@ static __always_inline void watch_segment(frame_context *ctx, __u32 group, int f
 	__u64 note = note_of(bucket, client_port);
 
 	if (unlikely(fenced))
-		farm_note_connection(ctx);
+		farm_note_connection(ctx, FARM_FENCED_CONNECTION);
 	if (unlikely(is_syn))
 		farm_keep_syn(ctx, place_of(group, bucket), note);
 	else if (unlikely(farm_notes.slot[note]))

@@ -47,6 +47,7 @@ from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
 from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.network.link_load import LinkLoad
+from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
@@ -220,6 +221,7 @@ class LocalFarm:
         )
         if self._filter is not None:
             daemon.add(probes)
+            daemon.add(OrphanedClients(config, self._hash_key, engine))
             if config.floating_vips:
                 daemon.add(VipReminders(config, engine, self._interfaces))
         daemon.add(OwnerRoutes(config, engine, daemon.emit))

@@ -13,7 +13,7 @@ import os
 import socket
 import struct
 from array import array
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import compress
@@ -21,7 +21,7 @@ from pathlib import Path
 
 from farmd.base import programs
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.kernel import FilterLink, Map, Program, end_link, kernel_error, linked_program
+from farmd.filter.kernel import FilterLink, Map, Program, end_link, kernel_error, linked_program, open_pin
 from farmd.model.rules import ClientConnection, Protocol, RuleBook, unmapped
 
 _SLOT = struct.Struct("!8x16s16sHH4x")
@@ -179,15 +179,32 @@ def name_programs(table: Map, programs: LocalPrograms) -> None:
 
 
 def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
-    """The open connections with services of these rules; the table forgets them, unless `keep`."""
+    """The open connections with services of these fenced rules; the table forgets them, unless `keep`."""
+
+    def has_rule(connection: ClientConnection) -> bool:
+        return rules.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
+
+    return _take(table, lib.FARM_FENCED_CONNECTION, has_rule, keep=keep)
+
+
+def take_shared_connections(pin_dir: Path, is_wanted: Callable[[ClientConnection], bool]) -> list[ClientConnection]:
+    """The same for the wanted connections of groups without a fence. Raises KernelError."""
+    with open_pin(Map, pin_dir / "connections") as table:
+        return _take(table, lib.FARM_SHARED_CONNECTION, is_wanted, keep=False)
+
+
+def _take(
+    table: Map, kind: int, is_wanted: Callable[[ClientConnection], bool], *, keep: bool
+) -> list[ClientConnection]:
     found = []
     with table.memory() as memory:
-        # A failover waits for this, and most slots are empty.
-        are_open = array("I", memory[:])[_OPEN // 4 :: _SLOT.size // 4]
-        for at in compress(range(0, len(memory), _SLOT.size), are_open):
+        # A failover waits for this, and most slots are of no interest.
+        kinds = array("I", memory[:])[_OPEN // 4 :: _SLOT.size // 4]
+        for at in compress(range(0, len(memory), _SLOT.size), map(kind.__eq__, kinds)):
             client, vip, client_port, vip_port = _SLOT.unpack_from(memory, at)
-            if rules.find(address := unmapped(vip), Protocol.TCP, vip_port) is not None:
+            connection = ClientConnection(unmapped(client), client_port, unmapped(vip), vip_port)
+            if is_wanted(connection):
                 if not keep:
-                    memory[at + _OPEN : at + _SLOT.size] = bytes(_SLOT.size - _OPEN)
-                found.append(ClientConnection(unmapped(client), client_port, address, vip_port))
+                    memory[at : at + _SLOT.size] = bytes(_SLOT.size)
+                found.append(connection)
     return found

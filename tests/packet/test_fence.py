@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import socket
 import subprocess
@@ -14,11 +15,13 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
+from scapy.layers.inet import IP, TCP
+from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
 from farmd.filter import waiting
 from farmd.filter.control import Filter, purge
-from farmd.filter.fence import LocalPrograms
+from farmd.filter.fence import LocalPrograms, take_shared_connections
 from farmd.filter.sessions import PROBE_PORTS, admitting
 from farmd.host import cgroups
 from farmd.host.cgroups import ControlGroup
@@ -28,7 +31,7 @@ from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import ConfigId
-from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, Rig
+from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.host.cgroups import remove_group
 from tests.support.packet.fence import (
     FENCED,
@@ -41,6 +44,7 @@ from tests.support.packet.fence import (
 pytestmark = pytest.mark.root
 
 TCP_REPAIR = 19
+_receiver_ports = itertools.count(2000)
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -228,6 +232,28 @@ def test_a_node_that_hands_over_in_the_planned_way_goes_on_answering(rig: Rig) -
         rig.state("held")
         server.sendall(b"bye")
         assert hears(client, b"bye")
+
+
+@pytest.mark.parametrize("state", ["none", "held", "own+fresh"])
+def test_a_receiver_of_a_shared_group_is_known_from_its_first_ack_to_its_fin(rig: Rig, state: str) -> None:
+    def is_known_after(*flags: str) -> bool:
+        port = next(_receiver_ports)
+        for each in flags:
+            frame = (
+                Ether(src=CLIENT_MAC, dst=VIRTUAL_MAC)
+                / IP(src=CLIENT4, dst=VIP4)
+                / TCP(sport=port, dport=OPEN, flags=each)
+            )
+            rig.classify(bytes(frame))
+        return bool(take_shared_connections(rig.pin_dir, lambda connection: connection.client_port == port))
+
+    rig.state(state)
+    assert is_known_after("S", "A")
+    assert not is_known_after("S")
+    assert not is_known_after("S", "A", "FA", "A")
+    assert not is_known_after("S", "A", "R")
+    rig.state("own")
+    assert not is_known_after("S", "A")
 
 
 def test_connections_of_other_nodes_are_known_until_they_end(rig: Rig) -> None:

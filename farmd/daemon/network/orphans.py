@@ -1,0 +1,75 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes the clients of a lost node connect again, also those that only receive.
+
+A reset needs a packet from the client, and in a download or an event stream the client sends none by itself. The filter
+has seen its ACKs (`ebpf/fence.h`), so this node can wake it. A connection that lives takes no harm from that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.filter.fence import take_shared_connections
+from farmd.filter.hash import bucket_of
+from farmd.host.frames.waking import wake_each
+from farmd.model.events import EventType
+from farmd.model.rules import ClientConnection, Protocol, RuleBook
+from farmd.model.view import View
+
+_PAUSES_S = (0.2, 2.0, 6.0)
+"""Before each round. The new owners open their buckets in the first, and the other rounds make up for lost packets."""
+_AGAIN_S = 0.5
+
+
+class OrphanedClients(Controller):
+    """Runs on every node that has a filter."""
+
+    name = "orphans"
+    wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_REGAINED)
+
+    def __init__(self, config: FarmConfig, hash_key: bytes, engine: EngineSupervisor) -> None:
+        super().__init__()
+        self._config = config
+        self._hash_key = hash_key
+        self._engine = engine
+        self._book = RuleBook(rule for rule in config.rules if rule.group not in config.fenced)
+        self._view: View | None = None
+        self._rounds = asyncio.TaskGroup()
+
+    async def run(self) -> None:
+        """The rounds run beside the steps, because another node may be lost meanwhile."""
+        async with asyncio.TaskGroup() as self._rounds:
+            await super().run()
+
+    async def step(self) -> StepResult:
+        """Compare the view with the last one under which this node served."""
+        report = await self._engine.report()
+        view, before = report.view, self._view
+        if view is None or not (report.started and report.has_lease and self._engine.goes_by_our_config(report)):
+            return StepResult(again_s=_AGAIN_S)
+        if before is not None and before.members - view.members and self._config.me.id in view.members:
+            is_ours = partial(self._is_ours_to_wake, before, view)
+            if clients := await asyncio.to_thread(take_shared_connections, self._config.pin_dir, is_ours):
+                self._rounds.create_task(_wake_in_rounds(clients))
+        self._view = view
+        return StepResult()
+
+    def _is_ours_to_wake(self, before: View, view: View, connection: ClientConnection) -> bool:
+        """A bucket's owner wakes its clients, whichever node had them. In `directed` it may not have seen them."""
+        rule = self._book.find(connection.vip, Protocol.TCP, connection.vip_port)
+        if rule is None:
+            return False
+        bucket = bucket_of(self._hash_key, rule.affinity, connection.client, connection.client_port)
+        if view.owners[rule.group][bucket] == self._config.me.id:
+            return True
+        return self._config.delivery is Delivery.DIRECTED and before.owners[rule.group][bucket] not in view.members
+
+
+async def _wake_in_rounds(clients: list[ClientConnection]) -> None:
+    for pause_s in _PAUSES_S:
+        await asyncio.sleep(pause_s)
+        await asyncio.to_thread(wake_each, clients)
