@@ -13,7 +13,7 @@ from farmd.base.errors import FarmError
 from farmd.cluster.engine.calls import TakePauses
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED
-from farmd.config.farm.values import FarmConfig, Profile
+from farmd.config.farm.values import Delivery, FarmConfig, Profile
 from farmd.daemon.admin.drills import Drills, TimedSwaps
 from farmd.daemon.admin.history import ConnectionHistory
 from farmd.daemon.admin.renewal import MirrorRenewal
@@ -222,7 +222,7 @@ class LocalFarm:
         if self._filter is not None:
             daemon.add(probes)
             daemon.add(OrphanedClients(config, self._hash_key, engine))
-            if config.floating_vips:
+            if config.floating_vips or config.delivery is Delivery.DIRECTED:
                 daemon.add(VipReminders(config, engine, self._interfaces))
         daemon.add(OwnerRoutes(config, engine, daemon.emit))
         daemon.add(

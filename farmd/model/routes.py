@@ -60,8 +60,12 @@ def announcer(before: View, after: View) -> NodeId | None:
     One announcement corrects every neighbour, so one node makes it: among those that were members before, the next by
     number after the lowest lost one, if possible one that serves.
     """
-    lost, stayed = before.members - after.members, before.members & after.members
-    candidates = stayed - after.drained or stayed
+    return next_after(before.members - after.members, before.members & after.members, after.drained)
+
+
+def next_after(lost: frozenset[NodeId], stayed: frozenset[NodeId], drained: frozenset[NodeId]) -> NodeId | None:
+    """The next of `stayed` by number after the lowest of `lost`, if possible one that is not drained."""
+    candidates = stayed - drained or stayed
     if not lost or not candidates:
         return None
     first = min(lost)

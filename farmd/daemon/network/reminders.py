@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Announces this node's floating VIPs again and again, for neighbours that have missed a move."""
+"""Announces VIPs that are at this node's own MAC address again and again, for neighbours that have missed a move.
+
+These are its floating VIPs. In delivery `directed` a neighbour may know any living node. So one node announces the
+shared VIPs, and only while another node is missing.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +14,16 @@ from contextlib import suppress
 
 from farmd.base.errors import FarmError
 from farmd.base.net.packet_socket import PacketSocket
-from farmd.config.farm.values import FarmConfig
+from farmd.cluster.engine.report import EngineReport
+from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.policy.health import owned_modules
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.frames import neighbour
 from farmd.host.net.networks import links_of, own_networks
 from farmd.model.interfaces import InterfaceFacts
+from farmd.model.routes import next_after
+from farmd.model.rules import Address
 
 _ROUND_S = 5
 _MOST_EACH_SECOND = 5
@@ -24,7 +31,7 @@ _MOST_EACH_SECOND = 5
 
 
 class VipReminders(Controller):
-    """Gives each floating VIP one second of a round. With many VIPs the round takes longer."""
+    """Gives each VIP one second of a round. With many VIPs the round takes longer."""
 
     name = "reminders"
     every_s = 1.0
@@ -37,7 +44,8 @@ class VipReminders(Controller):
         self._config = config
         self._engine = engine
         self._links = links
-        vips = config.floating_vips
+        self._shared = config.shared_vips if config.delivery is Delivery.DIRECTED else ()
+        vips = (*config.floating_vips, *self._shared)
         seconds = range(max(_ROUND_S, -(-len(vips) // _MOST_EACH_SECOND)))
         self._turns = itertools.cycle(vips[second :: len(seconds)] for second in seconds)
         self._wire: socket.socket | None = None
@@ -52,10 +60,18 @@ class VipReminders(Controller):
         if not (due := next(self._turns)) or self._wire is None:
             return StepResult()
         networks = own_networks(self._links())
-        report = await self._engine.report()
-        modules = owned_modules(self._config, report) if self._engine.goes_by_our_config(report) else ()
-        for vip in (vip for vip in due if any(vip in module.vips for module in modules)):
+        for vip in self._own_vips(await self._engine.report()).intersection(due):
             for link in links_of(vip, networks):
                 with suppress(OSError):  # The interface is down or full.
                     self._wire.sendto(neighbour.announcement(link.mac, vip), (link.name, 0))
         return StepResult()
+
+    def _own_vips(self, report: EngineReport) -> set[Address]:
+        if report.view is None or not self._engine.goes_by_our_config(report):
+            return set()
+        vips = {vip for module in owned_modules(self._config, report) for vip in module.vips}.difference(self._shared)
+        members = report.view.members
+        missing = frozenset(node.id for node in self._config.nodes) - members
+        if report.has_lease and next_after(missing, members, report.view.drained) == self._config.me.id:
+            vips.update(self._shared)
+        return vips

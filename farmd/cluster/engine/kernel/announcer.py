@@ -6,7 +6,7 @@ that is lost.
 
 In `flood` and `multicast` a frame says "at the virtual MAC" and comes from the interface's own address: a switch must
 never learn where the virtual MAC is. Neighbours that missed it, or that heard the former server later, are reminded
-once a minute. In `directed` it says "here", and nobody is reminded: a neighbour may know any living node.
+once a minute. In `directed` it says "here", and farmd reminds them while a node is missing (`VipReminders`).
 
 The announcement is sent in a few rounds, because a frame may get lost and some neighbours ignore a change that follows
 another too closely. Each round is sent in small bursts, because the engine's loop must not be late and switches limit
