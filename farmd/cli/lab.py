@@ -93,6 +93,9 @@ def up(
     strict_switch: Annotated[
         bool, typer.Option("--strict-switch", help="Like a hypervisor's: it floods nothing, and drops foreign MACs")
     ] = False,
+    edge: Annotated[
+        bool, typer.Option("--edge", help="Add the host `internet`, behind delay, loss and a stateful firewall")
+    ] = False,
 ) -> None:
     """Build the lab, or complete it. Safe to repeat.
 
@@ -119,6 +122,7 @@ def up(
         attach_mode=attach_mode,
         routing=routing,
         strict_switch=strict_switch,
+        edge=edge,
     )
     lab = Lab(plan)
     lab.up(note)

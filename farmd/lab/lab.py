@@ -34,7 +34,7 @@ from farmd.findings.catalogue.lab import (
     NO_SUCH_LAB,
 )
 from farmd.host.net import ethtool
-from farmd.lab import isolation, netns, network_managers, pool, render, router
+from farmd.lab import edge, isolation, netns, network_managers, pool, render, router
 from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import PIN_DIR, POOL_PORT, POOL_TLS_PORT, VIP, Host, HostKind, LabPlan, NetworkManager, Routing
@@ -304,6 +304,8 @@ class Lab:
         for host in plan.balancers:
             plan.home(host).mkdir()
             (plan.home(host) / "haproxy.cfg").write_text(render.haproxy_cfg(plan))
+        if plan.edge:
+            edge.build(plan)
         if plan.servers:
             self._make_servers(progress)
         else:
@@ -478,5 +480,5 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
 
 def _is_whole(plan: LabPlan) -> bool:
     """Whether the lab was built to its end and nobody removed a namespace since."""
-    expected = {plan.switch, *(host.namespace for host in plan.hosts)}
+    expected = {plan.switch, *(host.namespace for host in (*plan.hosts, *plan.far_hosts))}
     return (plan.directory / "whole").exists() and expected <= set(netns.namespaces())

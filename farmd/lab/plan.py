@@ -15,6 +15,7 @@ from farmd.config.farm.values import AttachMode, Delivery, Profile
 from farmd.findings.catalogue.lab import (
     LAB_CLIENT_COUNT,
     LAB_DELIVERY_NOT_ROUTED,
+    LAB_EDGE_NOT_ALONE,
     LAB_FLOOD_ON_STRICT_SWITCH,
     LAB_NETWORK_COUNT,
     LAB_NODE_COUNT,
@@ -63,6 +64,7 @@ MAX_LAB_NODES = 32
 _FIRST_CLIENT_ADDRESS = 201
 _CLIENT_ADDRESSES = 50
 _BALANCER_ADDRESS = 199
+_ROUTER_ADDRESS = 198
 
 Interface = IPv4Interface | IPv6Interface
 
@@ -75,6 +77,8 @@ class HostKind(StrEnum):
     CLIENT = "client"
     BALANCER = "balancer"
     """With delivery external: has the VIPs and HAProxy, and asks the nodes' health URLs."""
+    ROUTER = "router"
+    """With an edge: the nodes' way to the host `internet`."""
 
 
 class Routing(StrEnum):
@@ -149,7 +153,7 @@ class LabPlan:
     HAProxy out of delivery `external`, and puts the VIPs on the nodes. `strict_switch`: like a hypervisor's, it
     floods no unknown unicast, and drops every frame that a host sends under a MAC that is not its own. `pool`: nodes
     that are no whole servers also run the application of `farmd.lab.pool`. `balance`: shares follow load; False
-    leaves the key out of farm.toml, as a node of release f4aa1ade needs it.
+    leaves the key out of farm.toml, as a node of release f4aa1ade needs it. `edge`: see `farmd.lab.edge`.
     """
 
     name: str = "lab"
@@ -174,6 +178,7 @@ class LabPlan:
     strict_switch: bool = False
     pool: bool = False
     balance: bool = True
+    edge: bool = False
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[a-z0-9]{1,8}", self.name):
@@ -193,6 +198,8 @@ class LabPlan:
             raise LAB_DELIVERY_NOT_ROUTED.error(lab=self.name, delivery=self.delivery)
         if self.is_routed and self.network_managers:
             raise LAB_ROUTED_WITH_MANAGER.error(lab=self.name)
+        if self.edge and (self.is_routed or self.network_managers):
+            raise LAB_EDGE_NOT_ALONE.error(lab=self.name)
         if self.strict_switch and self.delivery is Delivery.FLOOD and not self.servers:
             raise LAB_FLOOD_ON_STRICT_SWITCH.error(lab=self.name)
 
@@ -222,7 +229,7 @@ class LabPlan:
 
     def owns_namespace(self, namespace: str) -> bool:
         """Whether a namespace of that name belongs to this lab, whatever shape the lab had."""
-        return re.fullmatch(rf"fl-{self.name}-(sw|[nwcb]\d+)", namespace) is not None
+        return re.fullmatch(rf"fl-{self.name}-(sw|[nwcbri]\d+)", namespace) is not None
 
     @property
     def bridges(self) -> tuple[str, ...]:
@@ -259,14 +266,24 @@ class LabPlan:
             return ()
         return (self._host("balancer", "b1", HostKind.BALANCER, 0, (_BALANCER_ADDRESS,)),)
 
+    @cached_property
+    def routers(self) -> tuple[Host, ...]:
+        """The router of the edge, if there is one."""
+        return (self._host("router", "r1", HostKind.ROUTER, 0, (_ROUTER_ADDRESS,)),) if self.edge else ()
+
+    @cached_property
+    def far_hosts(self) -> tuple[Host, ...]:
+        """The host behind that router. It has no cable to the switch."""
+        return (Host("internet", HostKind.CLIENT, 0, self.namespace("i1"), ()),) if self.edge else ()
+
     @property
     def hosts(self) -> tuple[Host, ...]:
-        """Every host: members, then clients, then the balancer."""
-        return (*self.members, *self.client_hosts, *self.balancers)
+        """Every host at the switch: members, then clients, then balancer and router."""
+        return (*self.members, *self.client_hosts, *self.balancers, *self.routers)
 
     def host(self, name: str) -> Host:
         """The host called `name`, in full or short (`node1` or `n1`). FarmError if there is none."""
-        for host in self.hosts:
+        for host in (*self.hosts, *self.far_hosts):
             if name == host.name or self.namespace(name) == host.namespace:
                 return host
         raise NO_SUCH_LAB_HOST.error(host=name, lab=self.name, known=[host.name for host in self.hosts])
@@ -293,7 +310,9 @@ class LabPlan:
         return self.directory / host.name
 
     def _host(self, name: str, short: str, kind: HostKind, number: int, last: tuple[int, ...]) -> Host:
-        tag = {HostKind.NODE: 1, HostKind.WITNESS: 2, HostKind.CLIENT: 3, HostKind.BALANCER: 4}[kind]
+        tag = {HostKind.NODE: 1, HostKind.WITNESS: 2, HostKind.CLIENT: 3, HostKind.BALANCER: 4, HostKind.ROUTER: 5}[
+            kind
+        ]
         links = []
         # Clients only sit on the service network: the second one carries heartbeats and nothing else.
         for network in range(self.networks if kind in (HostKind.NODE, HostKind.WITNESS) else 1):

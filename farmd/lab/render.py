@@ -252,7 +252,7 @@ def cut_rules(plan: LabPlan, pairs: Iterable[tuple[str, str]]) -> str:
         if GATEWAY_NAME in (source, target):
             name = "from_gateway" if source == GATEWAY_NAME else "to_gateway"
             other = plan.host(target if source == GATEWAY_NAME else source)
-            elements[name].append(f'"{other.links[0].port}"')
+            elements[name] += [f'"{link.port}"' for link in other.links[:1]]
             continue
         for one, other_link in zip(plan.host(source).links, plan.host(target).links, strict=False):
             elements["cuts"].append(f'"{one.port}" . "{other_link.port}"')

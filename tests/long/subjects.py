@@ -12,12 +12,12 @@ _MEMBERSHIP = (
 )
 _PACKETS = (
     "packet/* native/* lab/balancing* lab/delivery lab/faults lab/nat lab/notice lab/quic lab/rules "
-    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch"
+    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch lab/edge"
 )
 _NETWORK = (
     "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
     "lab/probes lab/provider_ip lab/route* servers/bgp servers/firewall servers/network_managers "
-    "servers/rented servers/strict_switch"
+    "servers/rented servers/strict_switch lab/edge lab/full_link"
 )
 _BALANCING = "sim/balancing/* metrics/* lab/balancing* lab/deploy servers/sites servers/reference_site"
 _MODULES = (

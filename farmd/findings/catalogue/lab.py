@@ -38,6 +38,9 @@ LAB_DELIVERY_NOT_ROUTED = LAB_PLAN_INVALID.variant(
 LAB_ROUTED_WITH_MANAGER = LAB_PLAN_INVALID.variant(
     text="a routed lab sets its servers' addresses itself", remedy="Ask for no network manager"
 )
+LAB_EDGE_NOT_ALONE = LAB_PLAN_INVALID.variant(
+    text="the edge sets the nodes' default routes itself", remedy="Ask for no routing and no network manager"
+)
 LAB_FLOOD_ON_STRICT_SWITCH = LAB_PLAN_INVALID.variant(
     text="delivery flood does not get through a strict switch", remedy="Ask for delivery directed"
 )
