@@ -118,13 +118,13 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
         return ok("attach-mode", f"{facts.name}: {behind}, because a veth in native mode loses the clients' packets")
     if (why_not := facts.interface.native_flaw) and native:
         return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
-    if not native and (why_not := facts.interface.against_native):
+    if not native and facts.interface.driver in NATIVE_DRIVERS and (why_not := facts.interface.against_native):
         return ok("attach-mode", f"{facts.name}: {behind}, because {why_not}")
     if facts.ours is not None and facts.ours.mode == "native":
         return ok("attach-mode", f"{facts.name}: native ({driver})")
     if wanted in (AttachMode.TC, AttachMode.GENERIC):
         return ok("attach-mode", f"{facts.name}: {wanted}, because farm.toml says so")
-    if facts.ours is not None:
+    if facts.ours is not None and not facts.interface.against_native:
         return found("attach-mode", NATIVE_XDP_REFUSED(interface=facts.name, driver=driver))
     if facts.interface.driver in NATIVE_DRIVERS:
         return ok("attach-mode", f"{facts.name}: native can be expected ({driver})")

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 
 ONE_BUFFER_MTU = 3498
 """The largest MTU whose frames fit one page beside XDP's room; above it a driver needs multi-buffer XDP."""
+TRUSTED_DRIVERS = frozenset(("bnxt_en", "i40e", "ice", "igb", "igc", "ixgbe", "ixgbevf", "mlx4_en", "mlx5_core", "sfc"))
+"""By their source in Linux 6.1, these keep their XDP program when they make their queues anew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +40,15 @@ class InterfaceFacts:
             return "hv_netvsc hands native XDP on to its virtual function, of which the filter knows nothing"
         if self.driver == "mlx5_core" and self.has_jumbo_frames:
             return f"above an MTU of {ONE_BUFFER_MTU}, mlx5_core hides the headers from native XDP"
+        if self.driver == "vmxnet3":
+            return "vmxnet3 stops running native XDP when the interface goes down or gets a new MTU"
         return ""
 
     @property
     def against_native(self) -> str:
-        """The same, or why native XDP would slow down all that the card receives."""
+        """The same, or another reason why `auto` does not try native XDP."""
         if self.driver == "virtio_net":
             return "virtio_net switches its receive offloads off for native XDP"
-        return self.native_flaw
+        if self.native_flaw or self.driver in TRUSTED_DRIVERS:
+            return self.native_flaw
+        return f"native XDP is not known to be reliable with {self.kind or self.driver or 'this driver'}"

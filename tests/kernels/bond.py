@@ -27,6 +27,7 @@ def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
         rig.run(Filter.attach, config, KEY, [bond]).close()
 
         assert (bond.name, rig.mode(), rig.mode(bond.ifindex)) == ("bond7", None, "tc")
+        assert not bond.has_lro, "its card has none"
         with connection(rig, rig.client, VIP4) as (server, client):
             assert talks(server, client)
         assert not rig.run(proofs.passes_fence, bond.name, bond.mac)

@@ -92,14 +92,14 @@ def test_pins_are_for_root_only(rig: Rig) -> None:
 
 
 def test_native_where_the_driver_can(rig: Rig) -> None:
-    facts = extra(rig, "native0", kind="")  # a veth that says it is something else
+    facts = replace(extra(rig, "native0", kind=""), driver="ixgbe")  # a veth that says it is something else
     with second_farm(rig) as settings:
         made = rig.run(Filter.attach, replace(settings, interfaces=("native0",)), KEY, [facts])
         assert [one.mode for one in made.attachments] == ["native"]
         assert rig.run(xdp_presence, facts.ifindex).native
         made.close()
         made = rig.run(Filter.attach, replace(settings, interfaces=("native0",)), KEY, [facts])
-        assert made.attachments[0].reason == "the driver supports it; it was attached already"
+        assert made.attachments[0].reason == "ixgbe supports it; it was attached already"
         made.close()
 
 
@@ -116,19 +116,19 @@ def test_a_bond_gets_tc(rig: Rig) -> None:
 
 
 def test_tc_where_the_driver_cannot(rig: Rig) -> None:
-    lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "", 65536)
+    lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "ixgbe", 65536)
     with second_farm(rig) as settings:
         made = rig.run(Filter.attach, replace(settings, interfaces=("lo",)), KEY, [lo])
         (one,) = made.attachments
-        assert (one.mode, one.reason) == ("tc", "loopback refused native XDP: Operation not supported")
+        assert (one.mode, one.reason) == ("tc", "ixgbe refused native XDP: Operation not supported")
         made.close()
         made = rig.run(Filter.attach, replace(settings, interfaces=("lo",)), KEY, [lo])
-        assert made.attachments[0].reason.startswith("loopback had refused native XDP, or")
+        assert made.attachments[0].reason.startswith("ixgbe had refused native XDP, or")
         made.close()
 
 
 def test_native_mode_in_farm_toml_fails_where_the_driver_cannot(rig: Rig) -> None:
-    lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "", 65536)
+    lo = InterfaceFacts("lo", 1, bytes(6), "loopback", "ixgbe", 65536)
     with second_farm(rig) as settings:
         wanted = replace(settings, interfaces=("lo",), attach_mode=AttachMode.NATIVE)
         with raises_kind(NATIVE_MODE_REFUSED, interface="lo"):
@@ -310,7 +310,7 @@ def test_auto_after_a_fixed_mode_does_not_leave_a_veth_native(fresh: Rig) -> Non
 @pytest.mark.long
 def test_auto_after_a_fixed_mode_does_not_try_the_driver(rig: Rig) -> None:
     """That may reset the card."""
-    facts = extra(rig, "ordered0", kind="")
+    facts = replace(extra(rig, "ordered0", kind=""), driver="ixgbe")
     with second_farm(rig) as settings:
         ordered = replace(settings, interfaces=("ordered0",), attach_mode=AttachMode.GENERIC)
         rig.run(Filter.attach, ordered, KEY, [facts]).close()

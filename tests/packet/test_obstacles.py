@@ -205,6 +205,8 @@ def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_stays_there(node: Rig) -> N
         ("mlx5_core", 9000, "tc"),
         ("hv_netvsc", 1500, "tc"),
         ("virtio_net", 1500, "tc"),
+        ("vmxnet3", 1500, "tc"),
+        ("unheard_of", 1500, "tc"),
         ("ice", 9000, "native"),
     ],
 )

@@ -29,6 +29,7 @@ _MAC, _NAME, _MTU, _PARENT, _MASTER, _INFO, _PROMISCUITY, _FOREIGN_PARENT = 1, 3
 _KIND, _MASTER_KIND = 1, 4
 """In IFLA_LINKINFO."""
 _ETHERNET = 1
+_STACKED = ("bond", "vlan", "macvlan")
 
 
 class KernelLink:
@@ -59,11 +60,21 @@ def kernel_links() -> list[KernelLink]:
 
 def every() -> tuple[InterfaceFacts, ...]:
     """Facts about all Ethernet-like interfaces, by index; loopback and tunnels without a MAC address are left out."""
+    links = kernel_links()
     return tuple(
-        InterfaceFacts(one.name, one.index, one.mac, one.kind, driver_of(one.name), one.mtu, has_lro=has_lro(one.name))
-        for one in kernel_links()
+        InterfaceFacts(one.name, one.index, one.mac, one.kind, driver_of(one.name), one.mtu, _gets_lro(one, links))
+        for one in links
         if one.has_mac
     )
+
+
+def _gets_lro(link: KernelLink, links: Sequence[KernelLink]) -> bool:
+    """Only cards join segments. The flag of a bond or a VLAN just allows the cards below it to do so."""
+    if link.kind in _STACKED and (
+        below := [one for one in links if link.index == one.master or link.parent == one.index]
+    ):
+        return any(_gets_lro(one, links) for one in below)
+    return has_lro(link.name)
 
 
 def facts(wanted: Sequence[str] | Sequence[Address]) -> tuple[InterfaceFacts, ...]:
