@@ -39,14 +39,14 @@ def below(path: Path, top: Path) -> str:
 
 def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
     """Yield what any process has mounted elsewhere: the first of `tops` that has it, its name, and if it is deleted."""
-    views = {}  # A table lists what its process's root leads to.
-    for process in _processes():
-        with suppress(OSError):
-            views[os.readlink(f"{process}/ns/mnt"), os.stat(f"{process}/root").st_ino] = process
+    views = set()  # A table lists what its process's root leads to.
     sources: set[tuple[bytes, ...]] = set()
-    for process in views.values():
-        with suppress(OSError):
-            sources.update(tuple(line.split(b" ")[2:4]) for line in lines_of(Path(process, "mountinfo")))
+    for process in _processes():
+        with suppress(OSError):  # It has ended, so the next process with its view is asked.
+            view = (os.readlink(f"{process}/ns/mnt"), os.stat(f"{process}/root").st_ino)
+            if view not in views:
+                sources.update(tuple(line.split(b" ")[2:4]) for line in lines_of(Path(process, "mountinfo")))
+                views.add(view)
     own = MountTable()
     places = [(top, place) for top in tops if (place := own.location(top)) is not None]
     for device, word in sources:
