@@ -64,7 +64,7 @@ def build_binding(root: Path) -> Path:
     """Generate and compile the cffi module; it uses Python's stable ABI."""
     target = root / "farmd" / "filter" / "_libbpf.abi3.so"
     cdef, glue = root / "cext" / "libbpf.cdef", root / "cext" / "libbpf.c"
-    abi, *shared = (root / "ebpf" / name for name in ("farm_abi.h", "siphash.h", "hashkey.h", "waits.h"))
+    abi, *shared = (root / "ebpf" / name for name in ("farm_abi.h", "siphash.h", "hashkey.h", "waits.h", "networks.h"))
     if _is_fresh(target, [cdef, glue, *(root / "cext").glob("*.h"), abi, *shared, Path(__file__)]):
         return target
     compiler, includes = _python_compiler()

@@ -21,6 +21,7 @@
 #include "hashkey.h"
 #include "bitmaps.h"
 #include "census.h"
+#include "lists.h"
 #include "outcomes.h"
 #include "ring.h"
 #include "scoped.h"

@@ -135,6 +135,8 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 		if (reason == FARM_DROP_FRESH_UNKNOWN ||
 		    reason == FARM_SENT_TO_PREVIOUS) // the old owner has answered it
 			continue;
+		if (reason == FARM_DROP_BLOCKED || reason == FARM_DROP_OVER_LIMIT)
+			continue;
 		if (reason == FARM_DROP_NO_LISTENER) {
 			if (!refused++)
 				classify_syn(programs->filter, &syn);

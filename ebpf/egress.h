@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
-// The program that is attached where packets leave an interface: the fence, the meter, then the guests.
+// The program that is attached where packets leave an interface: the fence, limits and meter, then the guests.
 #ifndef FARM_EGRESS_H
 #define FARM_EGRESS_H
 
 #include "fence.h"
 #include "guests.h"
-#include "meter.h"
+#include "client_limits.h"
+#include "probe.h"
 #include "proof.h"
 
 enum tcp_option {
@@ -13,40 +14,101 @@ enum tcp_option {
 	TIMESTAMPS_BYTES = 12,
 };
 
-static __always_inline int has_sack(struct __sk_buff *skb, const struct metered *m)
+static __always_inline int has_sack(struct __sk_buff *skb, __u32 tcp_at, __u32 data_at)
 {
-	__u32 at = m->p.transport_at + sizeof(struct tcphdr);
+	__u32 at = tcp_at + sizeof(struct tcphdr);
 	__be32 option = 0;
 
-	if (m->data_at > at + TIMESTAMPS_BYTES)
+	if (data_at > at + TIMESTAMPS_BYTES)
 		at += TIMESTAMPS_BYTES;
-	return at < m->data_at && !bpf_skb_load_bytes(skb, at, &option, sizeof(option)) &&
+	return at < data_at && !bpf_skb_load_bytes(skb, at, &option, sizeof(option)) &&
 	       bpf_ntohl(option) >> 8 == SACK_OPTION;
 }
 
-// Measures a frame that leaves a service interface.
-__noinline int farm_meter_out(struct __sk_buff *skb)
+// Reads the headers of a frame that leaves. Returns where its data begins; 0 unless it is TCP or UDP from a VIP.
+static __always_inline __u32 read_leaving(struct __sk_buff *skb, struct packet *p, struct metered *m)
 {
+	void *frame = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
+	const struct farm_table *t = active_table();
+	__u32 ip_end, told, data_at;
+	struct tcphdr *tcp;
+	__be16 type;
+	void *at = after_ethernet(frame, end, &type);
+	struct ipv6hdr *ipv6 = at;
+	struct iphdr *ipv4 = at;
+
+	tcp = at ? transport_of(at, type, end) : NULL;
+	if (!tcp)
+		return 0;
+	if (type == bpf_htons(ETH_P_IP)) {
+		p->vip = find_ipv4_vip(t, ipv4->saddr);
+		p->client = address_of_ipv4(ipv4->daddr);
+		p->vip_address = address_of_ipv4(ipv4->saddr);
+		p->protocol = ipv4->protocol;
+		told = bpf_ntohs(ipv4->tot_len);
+		ip_end = offset_in(frame, at) + told;
+	} else {
+		p->client = address_of_ipv6(&ipv6->daddr);
+		p->vip_address = address_of_ipv6(&ipv6->saddr);
+		p->vip = find_ipv6_vip(t, p->vip_address);
+		p->protocol = ipv6->nexthdr;
+		told = bpf_ntohs(ipv6->payload_len);
+		ip_end = offset_in(frame, tcp) + told;
+	}
+	if (!p->vip)
+		return 0;
+	if (!told) // BIG TCP. Otherwise the frame's length is of no use: it includes padding
+		ip_end = skb->len;
+	p->transport_at = offset_in(frame, tcp);
+	p->client_port = tcp->dest;
+	p->vip_port = tcp->source;
+	if (p->protocol == IPPROTO_UDP && (void *)tcp + sizeof(struct udphdr) <= end) {
+		told = bpf_ntohs(((struct udphdr *)tcp)->len); // of all fragments
+		m->data.bytes = told - sizeof(struct udphdr);
+		return told >= sizeof(struct udphdr) ? p->transport_at + sizeof(struct udphdr) : 0;
+	}
+	if (p->protocol != IPPROTO_TCP || (void *)(tcp + 1) > end)
+		return 0;
+	data_at = p->transport_at + tcp->doff * 4;
+	m->flags = tcp_flags(tcp);
+	m->data.bytes = ip_end - data_at;
+	m->sequence = bpf_ntohl(tcp->ack_seq);
+	m->server_sequence = bpf_ntohl(tcp->seq);
+	return ip_end >= data_at ? data_at : 0;
+}
+
+// Shows the limits and the meter a frame that leaves a service interface.
+__noinline int farm_follow_leaving(struct __sk_buff *skb)
+{
+	const struct farm_rule *rule;
 	struct farm_traffic *traffic;
 	struct metered m = {};
-	__u8 *is_unseen;
+	struct packet p = {};
+	__u32 data_at = read_leaving(skb, &p, &m), number;
 
-	if (!read_metered((void *)(long)skb->data, (void *)(long)skb->data_end, skb->len, 1, &m))
+	if (!data_at)
 		return 0;
-	m.rule = find_rule(active_table(), m.p.vip, m.p.protocol, m.p.vip_port)->number;
-	traffic = m.rule ? traffic_of(&m) : NULL;
+	rule = find_rule(active_table(), p.vip, p.protocol, p.vip_port);
+	number = rule->number;
+	if (!number || (unlikely(bpf_ntohs(p.client_port) >= FARM_PROBE_PORT) && is_awaited_probe(&p)))
+		return 0;
+	m.client = p.client;
+	m.whose = whose_of(number, rule->group, 0);
+	m.hash = wait_hash(&active_table()->hash, p.client, p.client_port, p.vip_address, p.vip_port);
+	if (p.protocol == IPPROTO_TCP && unlikely(limit_of(number)->id))
+		farm_limit_server(&m);
+	traffic = farm_meter.is_off ? NULL : bpf_map_lookup_elem(&farm_traffic, &number);
 	if (!traffic)
 		return 0;
 	traffic->bytes_out += m.data.bytes;
-	if (m.p.protocol != IPPROTO_TCP)
+	if (p.protocol != IPPROTO_TCP)
 		return 0;
 	traffic->resets += !!(m.flags & TCP_RST);
-	is_unseen = &farm_meter.is_unseen[m.rule & (FARM_RULE_ROOM - 1)];
-	if (unlikely(*is_unseen))
-		*is_unseen = 0;
+	if (unlikely(farm_meter.is_unseen[rule_of(&m)]))
+		farm_meter.is_unseen[rule_of(&m)] = 0;
 	if (m.data.bytes)
-		bpf_skb_load_bytes(skb, m.data_at, m.data.head, head_bytes(&m.data));
-	return farm_follow_server(&m, traffic, !m.data.bytes && has_sack(skb, &m));
+		bpf_skb_load_bytes(skb, data_at, m.data.head, head_bytes(&m.data));
+	return farm_follow_server(&m, traffic, !m.data.bytes && has_sack(skb, p.transport_at, data_at));
 }
 
 SEC("tc")
@@ -58,8 +120,8 @@ int farm_fence(struct __sk_buff *skb)
 		return stop_proof(skb);
 	if (fence_stops(skb, t))
 		return TC_ACT_SHOT;
-	if (skb->ifindex != LOOPBACK && !farm_meter.is_off)
-		farm_meter_out(skb);
+	if (skb->ifindex != LOOPBACK)
+		farm_follow_leaving(skb);
 	return serve_guests(skb, t);
 }
 

@@ -92,6 +92,8 @@ static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, c
 	if (entry == ACT && (p->segment == FOLLOWING || (p->segment == OPENING && result.reason >= FARM_FIRST_DROP)))
 		watch_segment(ctx, group, t->rules[rule & RULE_MASK].fenced, bucket, p->client_port,
 			      p->segment == OPENING);
+	if (result.reason < FARM_FIRST_ANSWER && farm_is_blocked(p->client.words[0], p->client.words[1]))
+		return outcome(FARM_DROP_BLOCKED, rule);
 	if (!(state & FARM_SEND_ON) || result.reason < FARM_FIRST_DROP || result.reason == FARM_DROP_FRAGMENT_UNKNOWN ||
 	    !farm_came_alone(ctx))
 		return result;
@@ -103,9 +105,11 @@ static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, c
 
 // Finds the rule and the bucket, and decides.
 static __always_inline struct farm_outcome classify_packet(frame_context *ctx, const struct farm_table *t,
-							   const struct packet *p, enum entry entry)
+							   const struct packet *p, enum entry entry,
+							   union classified *found)
 {
 	const struct farm_rule *rule; // none: by client-ip, in group 0
+	__u32 bucket;
 
 	if (p->protocol == IPPROTO_TCP || p->protocol == IPPROTO_UDP)
 		rule = p->segment == LOST_FRAGMENT ? find_fragment_rule(t, p->vip, p->protocol)
@@ -118,17 +122,23 @@ static __always_inline struct farm_outcome classify_packet(frame_context *ctx, c
 		if (!t->accept_without_rule)
 			return outcome(FARM_DROP_NO_RULE, 0);
 	}
-	return classify_bucket(ctx, t, p, rule->group, bucket_of(t, p, rule->affinity), rule->number, entry);
+	bucket = bucket_of(t, p, rule->affinity);
+	found->place = place_of(rule->group, bucket);
+	found->is_udp = p->protocol == IPPROTO_UDP;
+	if (p->segment == OPENING || p->segment == FOLLOWING || (p->segment == DATAGRAM && found->is_udp))
+		found->transport_at = p->transport_at;
+	return classify_bucket(ctx, t, p, rule->group, bucket, rule->number, entry);
 }
 
 // The long way: classifies any IP packet. All fragments of a datagram go where its first one went, and are counted with
-// it. Returns the outcome in one number, because a __noinline function can return no struct.
-__noinline __u32 farm_classify_ip(frame_context *ctx, __u32 entry)
+// it. Returns a union classified.
+__noinline __u64 farm_classify_ip(frame_context *ctx, __u32 entry)
 {
 	const struct farm_table *t = active_table();
 	struct packet p = {};
 	struct farm_outcome *first, result;
 	struct farm_fragment datagram;
+	union classified found = {};
 	enum farm_reason fault;
 	enum fragment fragment;
 	struct cursor c;
@@ -156,10 +166,13 @@ __noinline __u32 farm_classify_ip(frame_context *ctx, __u32 entry)
 			return pack(forward(ctx, *first));
 	}
 	fault = read_transport(ctx, &c, &p);
-	result = fault == FARM_UNDECIDED ? classify_packet(ctx, t, &p, entry) : outcome(fault, 0);
+	result = fault == FARM_UNDECIDED ? classify_packet(ctx, t, &p, entry, &found) : outcome(fault, 0);
 	if (fragment == FIRST_FRAGMENT)
 		bpf_map_update_elem(&farm_fragments, &datagram, &result, BPF_ANY);
-	return pack(forward(ctx, result));
+	if (result.reason >= FARM_FIRST_ANSWER || !result.rule || !interface_mac(t, ctx))
+		return pack(forward(ctx, result));
+	found.outcome = pack(result);
+	return found.word;
 }
 
 // Answers Neighbour Discovery. Not a part of farm_classify_ip(): both together need more stack than Linux 6.1 allows.
@@ -231,6 +244,15 @@ __noinline int farm_classify_hidden(frame_context *ctx)
 	return FARM_NOT_VIP;
 }
 
+static __always_inline __u32 take_long_way(frame_context *ctx, enum entry entry)
+{
+	union classified found = {.word = farm_classify_ip(ctx, entry)};
+
+	if (found.transport_at && farm_admit_classified(ctx, found.word, entry == ACT))
+		return pack(outcome(FARM_DROP_OVER_LIMIT, found.outcome >> 16));
+	return found.outcome;
+}
+
 static __always_inline int classify(frame_context *ctx, enum entry entry)
 {
 	void *data, *frame_end, *at;
@@ -261,7 +283,7 @@ static __always_inline int classify(frame_context *ctx, enum entry entry)
 	if (unlikely(pull_all_headers(ctx)))
 		return end(ctx, entry, FARM_DROP_HEADER_CHAIN, 0);
 	verdict = farm_classify_question(ctx);
-	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? farm_classify_ip(ctx, entry) : (__u32)verdict);
+	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? take_long_way(ctx, entry) : (__u32)verdict);
 }
 
 // The program that is attached.

@@ -113,6 +113,8 @@ enum farm_reason {
 	FARM_DROP_HOP_LIMIT,	    // directed: sent on too often already, so the nodes disagree
 	FARM_DROP_MAC_UNKNOWN,	    // directed: the node that it belongs to has not told its MAC address yet
 	FARM_DROP_NO_LISTENER,	    // a bucket of ours, but nobody listens any more: another node takes it over
+	FARM_DROP_BLOCKED,	    // a bucket of ours, but the client is blocked
+	FARM_DROP_OVER_LIMIT,	    // a bucket of ours, but the client has too many connections, or opens them too fast
 	FARM_UNDECIDED,		    // inside the filter only: go on. Also the number of reasons
 	FARM_FIRST_ACCEPT = FARM_ACCEPT_OWN,
 	FARM_FIRST_ANSWER = FARM_ARP_ANSWERED,
@@ -406,6 +408,69 @@ struct farm_traffic {
 	__u64 errors;
 	__u64 waited_us;
 	__u64 answers[FARM_WAIT_STEPS];
+};
+
+// See blocks.h and client_limits.h.
+enum farm_refusal_limit {
+	FARM_LISTED = 0x100000, // networks in a trie, which takes memory only for those that it has
+	FARM_BLOCKED_HOSTS = 0x40000,
+	FARM_HOST_HINT_WORDS = 0x8000,
+	FARM_HINT_BITS = 22,
+	FARM_HINT_WORDS = 0x10000, // 2^FARM_HINT_BITS / 64
+	FARM_TRACKED = 0x20000,	   // connections under a limit
+	FARM_CLIENTS = 0x8000,
+	FARM_TICK_SHIFT = 30,  // from nanoseconds of CLOCK_MONOTONIC to ticks of about a second
+	FARM_PERIOD_SHIFT = 7, // from ticks to periods of 137 s
+};
+
+// Any higher number is the id of a limit, and lists the clients that are exempt from it.
+enum farm_list {
+	FARM_LIST_BLOCKED,
+	FARM_LIST_NODES,
+};
+
+// A key of a trie: see network_key().
+struct farm_network {
+	__u32 prefix_bits;
+	__u32 list;
+	struct farm_address address;
+};
+
+// A client whose bits are 0 is not blocked.
+struct farm_hints {
+	__u32 has_hosts;
+	__u32 has_networks;
+	__u64 hosts[FARM_HOST_HINT_WORDS]; // a Bloom filter
+	__u64 networks[FARM_HINT_WORDS];
+};
+
+struct farm_client_limit {
+	__u32 id;	   // rules with the same id count together; 0: the rule has no limit
+	__u32 connections; // 0: any number
+	__u32 interval_ns; // between new connections, in the long run
+	__u32 is_dry_run;
+};
+
+// How often clients have tried to exceed a limit.
+struct farm_excess {
+	__u64 connections;
+	__u64 rate;
+};
+
+struct farm_client {
+	__u64 key;     // a hash of `address` and `limit`; 0: the slot is free
+	__u64 open[2]; // for even and odd periods: period << 32 | connections on which the server has last sent in it
+	__u64 paid_until_ns; // each new connection adds its limit's interval
+	__u64 address;	     // the first word of an IPv6 address, or the second of an IPv4 address
+	__u32 limit;
+	__u32 excess;
+};
+
+struct farm_limits {
+	struct farm_client_limit by_rule[FARM_GENERATIONS][FARM_RULE_ROOM]; // written with each table
+	struct farm_excess excess[FARM_RULE_ROOM];
+	__u64 tracked[FARM_TRACKED];
+	struct farm_client clients[FARM_CLIENTS];
 };
 
 // See proof.h.

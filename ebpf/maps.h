@@ -70,6 +70,29 @@ struct {
 	__type(value, struct farm_traffic);
 } farm_traffic SEC(".maps");
 
+// The networks that are refused, and those that never are. Written by the daemon.
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, FARM_LISTED);
+	__type(key, struct farm_network);
+	__type(value, __u8);
+} farm_blocked SEC(".maps"), farm_exempt SEC(".maps");
+
+// Blocked single addresses, of which long lists consist. A hash finds them several times faster than a trie.
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, FARM_BLOCKED_HOSTS);
+	__type(key, struct farm_network);
+	__type(value, __u8);
+} farm_hosts SEC(".maps");
+
+struct farm_hints farm_hints SEC(".data.farm_hints");
+
+// The limits of each rule, and what each client has used of them.
+struct farm_limits farm_limits SEC(".data.farm_limits");
+
 // What became of a fragmented datagram's first fragment: only that one has ports. Touched by fragments alone.
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);

@@ -17,68 +17,25 @@ enum meter_constant {
 	NO_MORE_TICKETS = 3, // both have left
 };
 
-// A TCP segment or a UDP datagram, in either direction.
+// A TCP segment, in either direction.
 struct metered {
-	struct packet p;
 	struct payload data;
-	__u32 sequence; // in the client's stream: where its data ends, or what the server acknowledges
-	__u32 data_at;
-	__u32 home; // the first of the connection's WAYS slots
-	__u16 tag;
-	__u16 rule;
-	__u8 flags; // enum tcp_flag
+	struct farm_address client;
+	__u64 hash;	       // of its connection: wait_hash()
+	__u32 sequence;	       // in the client's stream: where its data ends, or what the server acknowledges
+	__u32 server_sequence; // in the server's stream: where its data begins, or what the client acknowledges
+	__u32 whose;	       // see struct farm_wait. A server's segment has the bucket 0
+	__u8 flags;	       // enum tcp_flag
 };
 
-// Reads the headers of a frame of `length` bytes. Returns 0 unless it is TCP or UDP and, if it leaves, from a VIP.
-static __always_inline int read_metered(void *frame, void *end, __u32 length, int leaves, struct metered *m)
+static __always_inline __u32 whose_of(__u32 rule, __u32 group, __u32 bucket)
 {
-	const struct farm_table *t = active_table();
-	struct packet *p = &m->p;
-	struct tcphdr *tcp;
-	__u32 ip_end, told;
-	__be16 type;
-	void *at = after_ethernet(frame, end, &type);
-	struct ipv6hdr *ipv6 = at;
-	struct iphdr *ipv4 = at;
+	return rule * FARM_PLACES + group * FARM_BUCKETS + bucket;
+}
 
-	tcp = at ? transport_of(at, type, end) : NULL;
-	if (!tcp)
-		return 0;
-	if (type == bpf_htons(ETH_P_IP)) {
-		if (leaves && !(p->vip = find_ipv4_vip(t, ipv4->saddr)))
-			return 0;
-		p->client = address_of_ipv4(leaves ? ipv4->daddr : ipv4->saddr);
-		p->vip_address = address_of_ipv4(leaves ? ipv4->saddr : ipv4->daddr);
-		p->protocol = ipv4->protocol;
-		told = bpf_ntohs(ipv4->tot_len);
-		ip_end = offset_in(frame, at) + told;
-	} else {
-		p->ipv6 = 1;
-		p->client = address_of_ipv6(leaves ? &ipv6->daddr : &ipv6->saddr);
-		p->vip_address = address_of_ipv6(leaves ? &ipv6->saddr : &ipv6->daddr);
-		if (leaves && !(p->vip = find_ipv6_vip(t, p->vip_address)))
-			return 0;
-		p->protocol = ipv6->nexthdr;
-		told = bpf_ntohs(ipv6->payload_len);
-		ip_end = offset_in(frame, tcp) + told;
-	}
-	if (!told) // BIG TCP. Otherwise the frame's length is of no use: it includes padding
-		ip_end = length;
-	p->transport_at = offset_in(frame, tcp);
-	p->client_port = leaves ? tcp->dest : tcp->source;
-	p->vip_port = leaves ? tcp->source : tcp->dest;
-	if (p->protocol == IPPROTO_UDP && (void *)tcp + sizeof(struct udphdr) <= end) {
-		told = bpf_ntohs(((struct udphdr *)tcp)->len); // of all fragments
-		m->data.bytes = told - sizeof(struct udphdr);
-		return told >= sizeof(struct udphdr);
-	}
-	if (p->protocol != IPPROTO_TCP || (void *)(tcp + 1) > end)
-		return 0;
-	m->flags = tcp_flags(tcp);
-	m->data_at = p->transport_at + tcp->doff * 4;
-	m->data.bytes = ip_end - m->data_at;
-	m->sequence = leaves ? bpf_ntohl(tcp->ack_seq) : bpf_ntohl(tcp->seq) + (m->flags & TCP_SYN ? 1 : m->data.bytes);
-	return ip_end >= m->data_at;
+static __always_inline __u32 rule_of(const struct metered *m)
+{
+	return m->whose / FARM_PLACES % FARM_RULE_ROOM;
 }
 
 // How many bytes of the data go into its `head`.
@@ -93,24 +50,21 @@ static __always_inline __u64 head_bytes(const struct payload *data)
 	return last + 1;
 }
 
-// The counters of the packet's rule; NULL for a probe (probe.h).
-static __always_inline struct farm_traffic *traffic_of(const struct metered *m)
+static __always_inline void count_bytes_in(__u32 rule, __u32 bytes)
 {
-	__u32 rule = m->rule;
+	struct farm_traffic *traffic = bytes ? bpf_map_lookup_elem(&farm_traffic, &rule) : NULL;
 
-	if (unlikely(bpf_ntohs(m->p.client_port) >= FARM_PROBE_PORT)) {
-		struct farm_session_ends ends = {};
-		const struct farm_session *known = find_session(&m->p, &ends);
-
-		if (known && known->place == FARM_PROBE_PLACE)
-			return NULL;
-	}
-	return bpf_map_lookup_elem(&farm_traffic, &rule);
+	if (traffic)
+		traffic->bytes_in += bytes;
 }
 
+// Divides by multiplying, because a division of 64 bits takes up to 90 cycles. 2^32 is 1000 * 4294967 + 296, and the
+// last factor is 2^36 / 125. The result is off by at most one.
 static __always_inline __u64 meter_now_us(void)
 {
-	return bpf_ktime_get_boot_ns() / 1000;
+	__u64 ns = bpf_ktime_get_boot_ns(), high = ns >> 32;
+
+	return high * 4294967 + (((high * 296 + (__u32)ns) >> 3) * 549755814 >> 36);
 }
 
 static __always_inline struct farm_wait *wait_at(__u64 slot)
@@ -138,19 +92,14 @@ static __always_inline int is_stream(union farm_wait_key key)
 	return key.state == FARM_STREAMING || key.state == FARM_MAY_WAIT;
 }
 
-// Fills in `home` and `tag`. Returns the connection's slot, or NO_SLOT.
-__noinline __u32 farm_find_wait(struct metered *m)
+// The connection's slot, or NO_SLOT.
+static __always_inline __u32 find_wait(__u64 hash)
 {
-	__u64 hash;
+	const struct farm_wait *home = &farm_meter.waits[home_of(hash)];
 
-	if (!m)
-		return NO_SLOT;
-	hash = wait_hash(&active_table()->hash, m->p.client, m->p.client_port, m->p.vip_address, m->p.vip_port);
-	m->home = home_of(hash);
-	m->tag = tag_of(hash);
 	for (int i = 0; i < WAYS; i++) {
-		if (key_at(m->home + i).tag == m->tag)
-			return m->home + i;
+		if (home[i].key.tag == tag_of(hash))
+			return home_of(hash) + i;
 	}
 	return NO_SLOT;
 }
@@ -177,30 +126,30 @@ __noinline __u32 farm_spare_wait(__u32 home, __u32 now_us)
 	return slot;
 }
 
+static __always_inline void store_wait(const struct metered *m, __u32 slot, union farm_wait_key key)
+{
+	volatile __u8 *is_active = &farm_meter.is_active[m->whose / FARM_BUCKETS % FARM_GROUPS];
+	struct farm_wait *wait = wait_at(slot);
+
+	if (unlikely(!*is_active))
+		*is_active = 1;
+	wait->sequence = m->sequence;
+	wait->whose = m->whose;
+	store_key(slot, key);
+}
+
 // Puts a connection into a state, from now on. With NO_SLOT it takes a spare one, if there is any.
 __noinline int farm_begin_wait(const struct metered *m, __u32 slot, __u32 state, __u32 greeting)
 {
-	const struct farm_table *t = active_table();
 	union farm_wait_key key = {.since_us = meter_now_us(), .state = state, .greeting = greeting};
-	const struct farm_rule *rule;
-	volatile __u8 *is_active;
-	__u32 place;
 
 	if (!m)
 		return 0;
-	rule = &t->rules[m->rule & (FARM_RULE_ROOM - 1)];
-	is_active = &farm_meter.is_active[rule->group & (FARM_GROUPS - 1)];
-	if (!*is_active)
-		*is_active = 1;
+	key.tag = tag_of(m->hash);
 	if (slot == NO_SLOT)
-		slot = farm_spare_wait(m->home, key.since_us);
-	if (slot == NO_SLOT)
-		return 0;
-	place = rule->group * FARM_BUCKETS + bucket_of(t, &m->p, rule->affinity);
-	wait_at(slot)->sequence = m->sequence;
-	wait_at(slot)->whose = m->rule * FARM_PLACES + place;
-	key.tag = m->tag;
-	store_key(slot, key);
+		slot = farm_spare_wait(home_of(m->hash), key.since_us);
+	if (slot != NO_SLOT)
+		store_wait(m, slot, key);
 	return 0;
 }
 
@@ -239,11 +188,11 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 		farm_begin_wait(m, slot, FARM_IDLE, key.greeting);
 }
 
-// Follows a segment from a client.
-__noinline int farm_follow_client(struct metered *m)
+// Follows a segment from a client, whose connection has this slot.
+__noinline int farm_follow_client(const struct metered *m, __u32 slot)
 {
 	union farm_wait_key key = {};
-	__u32 slot = farm_find_wait(m), behind = FLIGHT_BYTES;
+	__u32 behind = FLIGHT_BYTES;
 
 	if (!m)
 		return 0;
@@ -259,7 +208,7 @@ __noinline int farm_follow_client(struct metered *m)
 		if (behind && !(m->flags & TCP_ACK))
 			farm_begin_wait(m, slot, FARM_WAITS_SYN, 0);
 	} else if (key.state == FARM_WAITS_SYN || key.state == FARM_UNSEEN) {
-		farm_meter.is_unseen[m->rule & (FARM_RULE_ROOM - 1)] = 1;
+		farm_meter.is_unseen[rule_of(m)] = 1;
 		farm_begin_wait(m, slot, FARM_UNSEEN, 0);
 	} else if (behind >= FLIGHT_BYTES && m->data.bytes > (m->flags & TCP_PSH ? 0 : PROBE_BYTES)) {
 		note_request(m, slot, key);
@@ -267,24 +216,27 @@ __noinline int farm_follow_client(struct metered *m)
 	return 0;
 }
 
-// Measures a frame that the filter has accepted under a rule.
-__noinline int farm_meter_in(frame_context *ctx, __u32 rule)
+// The same, without a call for nearly all segments: ACKs and plain data between ends that take turns.
+static __always_inline void follow_client(const struct metered *m)
 {
-	struct metered m = {.rule = rule};
-	struct farm_traffic *traffic;
+	__u32 slot = find_wait(m->hash), now_us;
+	union farm_wait_key key = key_at(slot);
 
-	if (!read_metered((void *)(long)ctx->data, (void *)(long)ctx->data_end, untagged_length(ctx), 0, &m))
-		return 0;
-	traffic = traffic_of(&m);
-	if (!traffic)
-		return 0;
-	if (m.p.protocol == IPPROTO_TCP) {
-		if (m.data.bytes && read_frame(ctx, m.data_at, m.data.head, head_bytes(&m.data)))
-			return 0;
-		farm_follow_client(&m);
+	if (likely(slot != NO_SLOT && !(m->flags & (TCP_FIN | TCP_RST | TCP_SYN)) &&
+		   (key.state == FARM_IDLE || key.state == FARM_WAITS_ANSWER))) {
+		if (!m->data.bytes)
+			return;
+		if (likely(is_surely_data(&m->data) && wait_at(slot)->sequence - m->sequence >= FLIGHT_BYTES)) {
+			now_us = meter_now_us();
+			if (likely(key.state == FARM_IDLE || now_us - key.since_us < FARM_PAUSE_US)) {
+				key.since_us = now_us;
+				key.state = FARM_WAITS_ANSWER;
+				store_wait(m, slot, key);
+				return;
+			}
+		}
 	}
-	traffic->bytes_in += m.data.bytes;
-	return 0;
+	farm_follow_client(m, slot);
 }
 
 #ifndef FARM_TC
@@ -415,12 +367,13 @@ __noinline int farm_follow_data(const struct metered *m, struct farm_traffic *tr
 // With a gap the application does not have the request yet, which is not its fault.
 __noinline int farm_follow_server(struct metered *m, struct farm_traffic *traffic, __u32 has_sack)
 {
-	__u32 slot = farm_find_wait(m), behind = FLIGHT_BYTES;
+	__u32 slot, behind = FLIGHT_BYTES;
 	enum response response = NO_VERDICT;
 	union farm_wait_key key = {}, next;
 
 	if (!m || !traffic)
 		return 0;
+	slot = find_wait(m->hash);
 	if (slot != NO_SLOT) {
 		key = key_at(slot);
 		behind = wait_at(slot)->sequence - m->sequence;

@@ -38,7 +38,10 @@ enum payload_constant {
 
 struct payload {
 	__u32 bytes;
-	__u8 head[12]; // zeros behind the data's end
+	union {
+		__u8 head[12]; // zeros behind the data's end
+		__u64 first_word;
+	};
 };
 
 enum content {
@@ -89,6 +92,12 @@ __noinline int farm_content_of(const struct payload *data)
 	    (is_among(CONTROL_SIZES, record) && is_among(CONTROL_SIZES | 1, data->bytes - record)))
 		return CONTENT_CONTROL;
 	return CONTENT_DATA;
+}
+
+// Whether it is too long for anything but CONTENT_DATA, unless it begins as a handshake or an alert does.
+static __always_inline int is_surely_data(const struct payload *data)
+{
+	return data->bytes > 2 * H2_CONTROL_BYTES && data->head[0] != TLS_ALERT && data->head[0] != TLS_HANDSHAKE;
 }
 
 // Whether the data may be a WebSocket's answer to a heartbeat. No browser's request is as short.

@@ -5,6 +5,7 @@
 #ifndef FARM_PLAIN_H
 #define FARM_PLAIN_H
 
+#include "admit.h"
 #include "forward.h"
 #include "guard.h"
 #include "probe.h"
@@ -43,8 +44,23 @@ static __always_inline enum segment plain_segment(const struct tcphdr *tcp, __u8
 	return is_opening(tcp) ? OPENING : FOLLOWING;
 }
 
+static __always_inline int end_own(frame_context *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
+				   const struct tcphdr *tcp, int ipv6)
+{
+	__u32 tcp_at = offset_in((void *)(long)ctx->data, tcp), whose = whose_of(rule->number, rule->group, bucket);
+	int refusal;
+
+	if (unlikely(!interface_mac(active_table(), ctx)))
+		return LONG_WAY;
+	refusal = ipv6 ? farm_admit_ipv6(ctx, tcp_at - sizeof(struct ipv6hdr), whose, entry == ACT)
+		       : farm_admit_ipv4(ctx, tcp_at - sizeof(struct iphdr), whose, entry == ACT);
+	if (likely(!refusal))
+		return end(ctx, entry, FARM_ACCEPT_OWN, rule->number);
+	return end(ctx, entry, refusal == FARM_DROP_BLOCKED ? FARM_DROP_BLOCKED : FARM_DROP_OVER_LIMIT, rule->number);
+}
+
 static __always_inline int end_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
-				     const struct tcphdr *tcp, __u8 protocol)
+				     const struct tcphdr *tcp, __u8 protocol, int ipv6)
 {
 	__u8 state;
 
@@ -64,7 +80,7 @@ static __always_inline int end_plain(frame_context *ctx, enum entry entry, const
 		return end(ctx, entry, FARM_DROP_NO_LISTENER, rule->number);
 	}
 	if (state == FARM_OWN)
-		return end(ctx, entry, FARM_ACCEPT_OWN, rule->number);
+		return end_own(ctx, entry, rule, bucket, tcp, ipv6);
 	if (state == FARM_SEND_ON) {
 		watch_plain(ctx, entry, rule, bucket, tcp, protocol);
 		return end_packed(ctx, entry,
@@ -120,7 +136,7 @@ static __always_inline int classify_plain_ipv4(frame_context *ctx, enum entry en
 		else
 			extra = ip->id;
 	}
-	return end_plain(ctx, entry, rule, farm_bucket_ipv4(&t->hash, client, extra), tcp, ip->protocol);
+	return end_plain(ctx, entry, rule, farm_bucket_ipv4(&t->hash, client, extra), tcp, ip->protocol, 0);
 }
 
 static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry entry, const struct ipv6hdr *ip,
@@ -158,7 +174,7 @@ static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry en
 		extra = tcp->source;
 	else if (rule->affinity == FARM_CLIENT_NETWORK)
 		client.words[1] = 0;
-	return end_plain(ctx, entry, rule, farm_bucket_ipv6(&t->hash, client.words, extra), tcp, ip->nexthdr);
+	return end_plain(ctx, entry, rule, farm_bucket_ipv6(&t->hash, client.words, extra), tcp, ip->nexthdr, 1);
 }
 
 #endif

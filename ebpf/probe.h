@@ -13,13 +13,19 @@ static __always_inline int may_be_probe(const struct tcphdr *tcp)
 	return *(const __u8 *)&tcp->source == FARM_PROBE_PORT >> 8;
 }
 
+static __always_inline int is_awaited_probe(const struct packet *p)
+{
+	struct farm_session_ends ends = {};
+	const struct farm_session *known = find_session(p, &ends);
+
+	return known && known->place == FARM_PROBE_PLACE;
+}
+
 // Whether this packet, whose headers are plain, belongs to a probe that farmd waits for.
 __noinline int farm_is_probe(frame_context *ctx, __u32 protocol)
 {
 	void *end = (void *)(long)ctx->data_end;
-	struct farm_session_ends ends = {};
 	struct packet p = {.protocol = protocol};
-	const struct farm_session *known;
 	struct ipv6hdr *ipv6;
 	struct iphdr *ipv4;
 	struct tcphdr *tcp;
@@ -40,8 +46,7 @@ __noinline int farm_is_probe(frame_context *ctx, __u32 protocol)
 	}
 	p.client_port = tcp->source;
 	p.vip_port = tcp->dest;
-	known = find_session(&p, &ends);
-	return known && known->place == FARM_PROBE_PLACE;
+	return is_awaited_probe(&p);
 }
 
 #endif

@@ -3,7 +3,6 @@
 #ifndef FARM_VERDICT_H
 #define FARM_VERDICT_H
 
-#include "meter.h"
 #include "table.h"
 #include "trace.h"
 
@@ -59,8 +58,6 @@ static __always_inline int end(frame_context *ctx, enum entry entry, enum farm_r
 		return verdict_of(reason) | reason << 8 | rule << 16;
 	if (reason != FARM_NOT_VIP) {
 		count(reason, rule);
-		if (reason < FARM_FIRST_ANSWER && rule && !farm_meter.is_off)
-			farm_meter_in(ctx, rule);
 		if (unlikely(farm_watch.open))
 			farm_tell(ctx, reason, rule, verdict_of(reason));
 	}

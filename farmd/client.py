@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from farmd.model.explanation import Explanation
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import MirrorOptions, ReadyOptions
+    from farmd.model.refusals import BlockList, BlockResult
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
 
@@ -186,6 +187,19 @@ class Client:
     def set_weight(self, member: str, weight: int, group: str | None = None) -> Answer[Operation]:
         """Set the weight of `member` in `group`, or in every group."""
         return self._change(member, "weight", {"weight": weight, "group": group})
+
+    def blocks(self) -> Answer[BlockList]:
+        """The clients that all nodes refuse."""
+        return self._call("GET", "/v1/blocks", "BlockList", extra_s=10)
+
+    def block(self, networks: Sequence[str], for_s: int | None = None) -> Answer[BlockResult]:
+        """Refuse these addresses or networks on all nodes, for `for_s` seconds or for good."""
+        body = {"networks": list(networks), "for_seconds": for_s}
+        return self._call("POST", "/v1/blocks", "BlockResult", body, extra_s=20)
+
+    def unblock(self, networks: Sequence[str]) -> Answer[BlockResult]:
+        """End the blocks of these addresses or networks."""
+        return self._call("POST", "/v1/blocks", "BlockResult", {"networks": list(networks), "remove": True}, extra_s=20)
 
     def explain(
         self,

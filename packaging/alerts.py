@@ -37,6 +37,8 @@ OF_RISKS = {
     "FarmApplicationGone": codes(traffic.NO_LISTENER),
     "FarmModuleSick": codes(modules.MODULE_FAILED, modules.MODULE_WAITS, modules.MODULE_NOT_SERVING),
     "FarmMirrorNotInSync": STANDBY_BEHIND,
+    "FarmOverloaded": codes(balancing.OVERLOADED),
+    "FarmGreedyClient": codes(balancing.GREEDY_CLIENT),
     "FarmStandbyBroken": codes(modules.STANDBY_TEST_FAILED),
 }
 OF_WARNINGS = {

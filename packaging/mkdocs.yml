@@ -54,6 +54,7 @@ nav:
       - how-to/go-back.md
       - how-to/backup-restore.md
       - how-to/top.md
+      - how-to/block-clients.md
       - how-to/console.md
       - how-to/monitoring.md
       - how-to/ansible.md

@@ -124,7 +124,7 @@ def misdescribed() -> list[str]:
 def _section(header: str, shape: type[farm_schema.Table], words: dict[str, Any]) -> Section:
     keys = []
     for name, field in shape.model_fields.items():
-        if name not in farm_schema.tables_of(shape):
+        if header or name not in farm_schema.tables_of(shape):  # Only the file's own tables have sections.
             said = words.get(name, "")
             default, meaning = said if isinstance(said, list) else (_default(shape, name, field), said)
             keys.append(Key(name, default, f"{meaning} {_range(field)}".strip()))

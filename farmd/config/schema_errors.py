@@ -162,7 +162,7 @@ def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table
 
 
 def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
-    if table in ("farm", "node", "metrics", "health", "notify"):
+    if table in ("farm", "node", "metrics", "health", "notify", "client_limits"):
         return ValidationError(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
     if isinstance(value, dict):
         return ValidationError(path, f'"{table}" is a single table', f"Write [[{table}]] on a line, once for each.")
@@ -176,7 +176,9 @@ def _required(table: str, shape: type[Table]) -> str:
 
 
 def _keys_beside(path: Path, shape: type[Table]) -> tuple[str, ...]:
-    return known_keys(None if len(path) == 1 else str(path[0]), shape)
+    for step in path[:-1]:
+        shape = tables_of(shape).get(str(step), shape)
+    return known_keys(None, shape)
 
 
 def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:

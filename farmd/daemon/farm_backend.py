@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 from farmd.base.clock import boot_ns
 from farmd.base.errors import ConfigError, FarmError, Refused
+from farmd.blocking.replica import BlockReplica
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.api.backend import ServerBackend, with_controllers
@@ -59,8 +60,10 @@ from farmd.model.answers import (
     TrafficData,
 )
 from farmd.model.explanation import Explanation
+from farmd.model.networks import host_network
 from farmd.model.nodes import MemberChange, MemberState, Role
 from farmd.model.question import Question
+from farmd.model.refusals import LimitData
 from farmd.traffic.ledger import TrafficLedger
 
 _LEAST_BYTES = 16 << 20
@@ -84,6 +87,7 @@ class DaemonBackend(ServerBackend):
         check_modules: Callable[[], Awaitable[None]] | None = None,
         balancing: LoadBalancing | None = None,
         ledger: TrafficLedger | None = None,
+        blocks: BlockReplica | None = None,
     ) -> None:
         """`check_modules` raises Refused if this node's modules must not move."""
         super().__init__(daemon)
@@ -98,6 +102,7 @@ class DaemonBackend(ServerBackend):
         self._check_modules = check_modules
         self._balancing = balancing
         self._ledger = ledger
+        self._blocks = blocks
         self.with_cluster_verdict: Callable[[FarmStatus], FarmStatus] = lambda status: status
 
     async def status(self) -> FarmStatus:
@@ -125,7 +130,13 @@ class DaemonBackend(ServerBackend):
             ],
             traffic=[] if self._filter is None else self._traffic(names),
             services=[] if self._ledger is None else self._ledger.totals(),
+            limits=self._limits(),
+            blocked_networks=0 if self._blocks is None else self._blocks.count,
         )
+
+    def _limits(self) -> list[LimitData]:
+        limited = self._config.limited_rules
+        return self._filter.limits.read(limited) if limited and self._filter is not None else []
 
     def _traffic(self, names: Mapping[int, str]) -> list[TrafficData]:
         totals = {}
@@ -317,6 +328,8 @@ class DaemonBackend(ServerBackend):
         report = await self._engine.report()
         probe = None if self._filter is None else partial(self._probe, self._filter)
         found = explain(self._config, self._hash_key, report, question, probe, report.at_ns)
+        if self._blocks is not None:
+            found["block"] = await asyncio.to_thread(self._blocks.block_of, host_network(question.client))
         if self._balancing is not None:
             found["why"] = "; ".join((found["why"], *await self._balancing.reasons(self._group(found["group"]))))
         return found

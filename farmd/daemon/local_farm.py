@@ -39,6 +39,7 @@ from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.bgp import BgpAnnouncer, BgpMonitor
+from farmd.daemon.network.blocking import ClientBlocks
 from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.connections import SocketCensus
 from farmd.daemon.network.fence import BalancerFence
@@ -126,6 +127,7 @@ class LocalFarm:
             self._census.count_streams = kept.count_streams
             daemon.add(traffic := TrafficMonitor(config, balancing))
             ledger = traffic.ledger
+        daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None
@@ -184,6 +186,7 @@ class LocalFarm:
             self._modules.refuse_data_loss,
             balancing,
             ledger,
+            blocks.replica,
         )
         daemon.add(keeper := VerdictKeeper(config, self.backend.own_status, nodes, stories))
         self.backend.with_cluster_verdict = keeper.completed

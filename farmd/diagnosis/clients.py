@@ -16,10 +16,12 @@ from farmd.findings.catalogue.balancing import (
     CLIENTS_GET_ERRORS,
     FEW_ADDRESSES,
     FEW_CLIENTS_GET_ERRORS,
+    GREEDY_CLIENT,
     MOST_REQUESTS_FAIL,
     NODE_FAILS_CLIENTS,
     NODE_SLOW,
     NODE_SLOW_WITH_SHARE,
+    OVERLOADED,
     SHARE_RETURNING,
 )
 from farmd.findings.finding import Finding
@@ -86,8 +88,29 @@ class ServiceClients:
         for node in nodes:
             if node not in failing and (found := self._slowness(node)):
                 yield found
-        if found := self._imbalance():
-            yield found
+        yield from filter(None, (self._overload(), self._imbalance()))
+
+    def _overload(self) -> Finding | None:
+        """Say so if one client slows any node down, or if all nodes are much slower than they were."""
+        slow = {}
+        for node, status in sorted(self._statuses.items()):
+            for traffic in status.get("traffic", ()):
+                if traffic["service"] == self._name and "slowdown" in traffic:
+                    slow[node] = traffic["slowdown"]
+        if not slow:
+            return None
+        worst = max(slow.values(), key=lambda found: (found.get("client_percent", 0), found["now_seconds"]))
+        times = {"now": time_text(worst["now_seconds"], " "), "usual": time_text(worst["usual_seconds"], " ")}
+        if client := worst.get("client"):
+            nodes = [node for node, found in slow.items() if found.get("client") == client]
+            return GREEDY_CLIENT(
+                group=self._name, address=client, percent=worst["client_percent"], serving=nodes, **times
+            )
+        for member in self._statuses[min(slow)]["members"]:
+            has_clients = any(share["group"] == self._name and share["buckets"] for share in member["groups"])
+            if has_clients and member["name"] not in slow:
+                return None
+        return OVERLOADED(group=self._name, serving=list(slow), **times)
 
     def _imbalance(self) -> Finding | None:
         """Say so if a few busy addresses keep the requests from following the nodes' shares."""

@@ -19,6 +19,7 @@ from farmd.filter import bpffs, fence, links, tables, waiting
 from farmd.filter._libbpf import lib
 from farmd.filter.generations import Generations
 from farmd.filter.kernel import Loaded, Map, Program, declared_maps, load, open_pin
+from farmd.filter.limits import KernelLimits
 from farmd.filter.links import Attachment
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
 from farmd.findings.catalogue.interfaces import TOO_MANY_INTERFACES
@@ -41,8 +42,10 @@ TC_PROGRAMS = ("farm_filter",)
 FENCE_PROGRAMS = ("farm_fence", "farm_renew")
 """What a node without a filter loads."""
 _TC_FILTER, _TIE = "farm_filter_tc", "farm_tie"
-_METER_MAPS = frozenset({"farm_meter", "farm_traffic"})
-"""No verdict depends on these and no engine opens them, so they can be made anew while the other maps stay."""
+_DAEMON_MAPS = frozenset(
+    {"farm_meter", "farm_traffic", "farm_blocked", "farm_exempt", "farm_hosts", "farm_hints", "farm_limits"}
+)
+"""No engine opens these, and no bucket depends on them. So they can be made anew while the other maps stay."""
 _ACTIVE = struct.Struct("=II")  # struct farm_active: generation, abi
 _SHORTEST_FRAME = 14
 
@@ -78,6 +81,7 @@ class Filter:
         self._loaded, self._image = loaded, image
         self._rules = 0
         self.generations = Generations(*(loaded.maps[f"farm_{name}"] for name in ("active", "tables", "guard")))
+        self.limits = KernelLimits(loaded.maps["farm_limits"], loaded.maps["farm_exempt"])
         self._cpus = int(lib.libbpf_num_possible_cpus())
         self.fresh_maps = fresh_maps
         """Bitmaps, lease and counters were reset with this start: a running engine has to open the new maps."""
@@ -111,7 +115,7 @@ class Filter:
         path = object_path or xdp_object()
         pinned, why_fresh = _pinned_maps(config.pin_dir, path)
         image = hashlib.sha256(path.read_bytes() + TC_OBJECT.read_bytes()).hexdigest()
-        programs = _pinned_programs(config.pin_dir, image) if pinned.keys() >= _METER_MAPS else {}
+        programs = _pinned_programs(config.pin_dir, image) if pinned.keys() >= _DAEMON_MAPS else {}
         if programs:
             loaded = Loaded(pinned | {_TIE: open_pin(Map, config.pin_dir / fence.TIE)}, programs)
         else:
@@ -152,6 +156,9 @@ class Filter:
         """
         table = tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at)
         self.generations.stage(table)
+        # Limits are no part of a configuration's id, so the active tables may need the new ones, too.
+        holders = self.generations.holding(config_id(config, hash_key))
+        self.limits.write(config.limited_rules, holders, self.generations.number())
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
         return table
 
@@ -349,12 +356,12 @@ def _pinned_maps(pin_dir: Path, path: Path) -> tuple[dict[str, Map], str]:
         try:
             found[name] = Map.get(_pin_path(pin_dir, name))
         except FileNotFoundError:
-            if name in _METER_MAPS:
+            if name in _DAEMON_MAPS:
                 continue
             why = f"began with fresh maps: {name} was not pinned"
             break
         if found[name].shape() != shape:
-            if name in _METER_MAPS:
+            if name in _DAEMON_MAPS:
                 found.pop(name).close()
                 continue
             why = f"began with fresh maps: {name} has a different layout now"

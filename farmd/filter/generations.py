@@ -41,14 +41,14 @@ class Generations:
     @property
     def active(self) -> ConfigId:
         """The configuration that the filter uses; NO_CONFIG before there was any."""
-        return self._config_id(self._generation())
+        return self._config_id(self.number())
 
     def stage(self, table: bytes) -> None:
         """Write tables (`farmd.filter.tables.encode`) where the filter does not read."""
         # The filter may still read the generation that we are about to write, if it was left just now.
         if lib.farm_rcu_barrier() < 0:
             time.sleep(0.1)  # kernels with nohz_full refuse; an XDP run takes microseconds
-        other = 1 - self._generation()
+        other = 1 - self.number()
         self._tables[other * _BYTES : (other + 1) * _BYTES] = table
 
     def update_interfaces(self, table: bytes) -> None:
@@ -62,7 +62,7 @@ class Generations:
         `listened`: the indices of its rules for which an application has listened here (`set_listened`). If both
         generations have `config_id`, the inactive one is the newer.
         """
-        other = 1 - self._generation()
+        other = 1 - self.number()
         if self._config_id(other) == config_id != NO_CONFIG:
             before = self.active
             with ffi.from_buffer("uint32_t[]", self._active, require_writable=True) as generation:
@@ -78,7 +78,11 @@ class Generations:
 
     def has(self, config_id: ConfigId) -> bool:
         """Whether there are tables of `config_id`."""
-        return config_id in (self._config_id(0), self._config_id(1))
+        return bool(self.holding(config_id))
+
+    def holding(self, config_id: ConfigId) -> list[int]:
+        """The generations that have the tables of `config_id`."""
+        return [generation for generation in (0, 1) if self._config_id(generation) == config_id]
 
     def close(self) -> None:
         """Let go of the filter, which goes on as it is."""
@@ -86,7 +90,8 @@ class Generations:
         self._tables.close()
         self._guard.close()
 
-    def _generation(self) -> int:
+    def number(self) -> int:
+        """The generation that the filter uses: 0 or 1."""
         return int.from_bytes(self._active[:4], "little")
 
     def _config_id(self, generation: int) -> ConfigId:

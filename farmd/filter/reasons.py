@@ -70,6 +70,10 @@ class Reason(StrEnum):
     """Directed: the node that it belongs to has not told its MAC address yet."""
     DROP_NO_LISTENER = "drop-no-listener"
     """A new client in a bucket of ours, but nothing listens any more: another node takes the bucket and answers."""
+    DROP_BLOCKED = "drop-blocked"
+    """A client of ours that `farmctl block` names."""
+    DROP_OVER_LIMIT = "drop-over-limit"
+    """A new connection of a client that has too many, or opens them too fast."""
 
 
 def verdict_of(reason: Reason) -> Verdict:

@@ -37,6 +37,7 @@ FILES = {
     HOME / "reload-apache": _HERE / "scripts/reload-nginx",
     HOME / "reload-php-fpm": _HERE / "scripts/reload-php-fpm",
     HOME / "around-dpkg": _HERE / "scripts/around-dpkg",
+    SHARED / "fail2ban/farmd.conf": _HERE / "conf/fail2ban.conf",
     DPKG_HOOKS: _HERE / "conf/dpkg.cfg",
     NEEDRESTART: _HERE / "conf/needrestart.conf",
 }

@@ -18,6 +18,7 @@ from typing import Self
 from farmd.base.net import tls
 from farmd.lab import netns, visits
 from farmd.lab.plan import (
+    CRAWLER_ADDRESS,
     CROWD_ADDRESSES,
     POOL_PORT,
     POOL_TLS_PORT,
@@ -81,10 +82,12 @@ class PageView:
 
 
 def add_addresses(plan: LabPlan) -> None:
-    """Give the lab's first client `CROWD_ADDRESSES` and `PROXY_ADDRESSES`. Safe to repeat."""
+    """Give the lab's first client the addresses of visitors, proxies and the crawler. Safe to repeat."""
     client = plan.client_hosts[0]
     device = client.links[0].device
-    commands = [f"addr replace {address}/24 dev {device}\n" for address in (*CROWD_ADDRESSES, *PROXY_ADDRESSES)]
+    commands = [
+        f"addr replace {address}/24 dev {device}\n" for address in (*CROWD_ADDRESSES, *PROXY_ADDRESSES, CRAWLER_ADDRESS)
+    ]
     netns.ip_batch(client.namespace, "".join(commands))
 
 
@@ -320,6 +323,27 @@ class Crowd(PlannedCrowd):
         super().__init__(
             namespace, plan, port=pattern.port, is_tls=pattern.is_tls, timeout_s=pattern.timeout_s, address=address
         )
+
+
+class Crawler(PlannedCrowd):
+    """One address that asks for `request` on many connections, each again as soon as it has its answer."""
+
+    CONNECTIONS = 400
+
+    def __init__(
+        self, namespace: str, request: SiteRequest, *, port: int, is_tls: bool, address: Address = VIP
+    ) -> None:
+        plan = [
+            PlannedVisit(number / self.CONNECTIONS, f"crawler {number}", CRAWLER_ADDRESS, (request,))
+            for number in range(self.CONNECTIONS)
+        ]
+        super().__init__(namespace, plan, port=port, is_tls=is_tls, timeout_s=3.0, address=address)
+
+    async def _visit(self, visit: PlannedVisit) -> None:
+        while not self._closing.is_set():
+            await super()._visit(visit)
+            if visit.visitor not in self._idle:  # It has got no answer.
+                await asyncio.sleep(_REOPEN_S)
 
 
 def _encode(request: SiteRequest, connection: str) -> bytes:

@@ -49,6 +49,7 @@ CROWD_ADDRESSES = tuple(IPv4Address(f"10.77.0.{number}") for number in range(110
 """No host of a plan has these."""
 PROXY_ADDRESSES = (IPv4Address("10.77.0.190"), IPv4Address("10.77.0.191"))
 """Nor these, from which a CDN comes."""
+CRAWLER_ADDRESS = IPv4Address("10.77.0.192")
 SITE_NAME = "www.shop.test"
 """The name of the reference site."""
 

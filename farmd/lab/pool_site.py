@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from farmd.lab import render
-from farmd.lab.crowd import PLAIN, Crowd, VisitPattern, add_addresses
+from farmd.lab import render, visits
+from farmd.lab.crowd import PLAIN, Crawler, Crowd, VisitPattern, add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
-from farmd.lab.plan import POOL_GROUP, POOL_TLS_GROUP, POOL_TLS_PORT
+from farmd.lab.plan import POOL_GROUP, POOL_PORT, POOL_TLS_GROUP, POOL_TLS_PORT
 from farmd.lab.pool import RECOVERY, PoolFault
 
 
@@ -37,6 +37,10 @@ class PoolSite:
     def crowd(self, rate: float, pattern: VisitPattern = PLAIN) -> Crowd:
         """Return visitors of the VIP that make `rate` requests a second."""
         return Crowd(self.visitors_namespace, rate, pattern)
+
+    def crawler(self) -> Crawler:
+        """Return one client that asks for pages as fast as it gets them."""
+        return Crawler(self.visitors_namespace, visits.page(), port=POOL_PORT, is_tls=False)
 
     @contextmanager
     def fault(self, fault: PoolFault, *nodes: str) -> Iterator[None]:

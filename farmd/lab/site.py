@@ -20,7 +20,7 @@ from pathlib import Path
 
 from farmd.findings.catalogue.lab import LAB_SERVER_COMMAND_FAILED
 from farmd.lab import chromium, pool, visits
-from farmd.lab.crowd import PlannedCrowd, add_addresses
+from farmd.lab.crowd import Crawler, PlannedCrowd, add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, SITE_NAME, VIP
@@ -172,6 +172,10 @@ class ReferenceSite:
         return PlannedCrowd(
             self._visitors_namespace, plan, port=HTTPS_PORT, is_tls=True, timeout_s=timeout_s, address=address
         )
+
+    def crawler(self, work_s: float = pool.WORK_S, *, address: Address = VIP) -> Crawler:
+        """Return one client that asks for pages as fast as it gets them."""
+        return Crawler(self._visitors_namespace, visits.page(work_s), port=HTTPS_PORT, is_tls=True, address=address)
 
     def chromium(self, pause_s: float = 0.25) -> chromium.ChromiumTab:
         """Return a tab of a real browser, which asks for a page or posts the form every `pause_s`."""

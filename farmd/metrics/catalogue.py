@@ -84,6 +84,13 @@ _SPECS = (
     ),
     # The filter.
     _gauge("farm_filter_attached", ("interface", "mode"), "1 for the mode in which the filter is attached."),
+    _gauge("farm_greedy_client", ("service", "client"), "1 for a client that overloads a service."),
+    _gauge("farm_blocked_networks", (), "Addresses and networks that `farmctl block` names."),
+    _counter(
+        "farm_client_limit_exceeded_total",
+        ("name", "limit", "action"),
+        "Attempts to connect beyond the client_limits of a module or rule. The action is refused, or dry-run.",
+    ),
     _counter(
         "farm_filter_packets_total",
         ("rule", "verdict", "reason"),

@@ -21,6 +21,7 @@ from farmd import __version__
 from farmd.base.manual import manual, topics
 from farmd.base.phrases import some_of
 from farmd.diagnosis import ClusterDiagnosis, Impact, ProblemCause, ServiceState, diagnose
+from farmd.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, MOVED_HERE, Durations, Totals
 from farmd.model.answers import Counters, FarmStatus, MemberData, ServiceTrafficData
@@ -121,10 +122,25 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
         yield from _applications(status)
     for one in snapshot.counters["counters"] if snapshot.counters else ():
         yield "farm_filter_packets_total", (one["rule"] or "", one["verdict"], one["reason"]), one["packets"]
+    if snapshot.counters:
+        yield from _refusals(snapshot.counters)
     for service in snapshot.traffic:
         yield from _traffic(service)
     if snapshot.totals is not None:
         yield from _happened(Counter(snapshot.totals.counts))
+
+
+def _refusals(counters: Counters) -> Samples:
+    if "blocked_networks" in counters:
+        yield "farm_blocked_networks", (), counters["blocked_networks"]
+    for limit in counters.get("limits", ()):
+        action = "dry-run" if limit["dry_run"] else "refused"
+        over = {
+            "connections": limit["over_connections"],
+            "connections_per_second": limit["over_connections_per_second"],
+        }
+        for key, attempts in over.items():
+            yield "farm_client_limit_exceeded_total", (limit["name"], key, action), attempts
 
 
 def _verdict(health: ClusterDiagnosis) -> Samples:
@@ -137,6 +153,9 @@ def _verdict(health: ClusterDiagnosis) -> Samples:
             survives = bool(service.nodes) and all(fate.goes_on for fate in service.if_fails.values())
             yield "farm_service_survives_failure", (service.name,), survives and not health.needed_voters
     yield from (("farm_cause", labels, 1) for labels in sorted(set(_cause_labels(health.causes))))
+    for cause in health.causes:
+        if GREEDY_CLIENT.matches(cause.problem):
+            yield "farm_greedy_client", (cause.services[0], cause.problem["values"]["address"]), 1
 
 
 def _cause_labels(causes: Sequence[ProblemCause]) -> Iterator[tuple[str, ...]]:

@@ -11,6 +11,7 @@ from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
+from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
 from farmd.model.sync import SyncData
 
@@ -459,6 +460,16 @@ class PlannedData(TypedDict):
     by: str
 
 
+class SlowdownData(TypedDict):
+    """How much slower a node answers than it did."""
+
+    usual_seconds: float
+    now_seconds: float
+    client: NotRequired[str]
+    """One that sends far more than any other."""
+    client_percent: NotRequired[int]
+
+
 class ServiceTrafficData(TypedDict):
     """What the answering node has measured of a service within `seconds`. UDP has only bytes."""
 
@@ -482,6 +493,8 @@ class ServiceTrafficData(TypedDict):
     """The sum over all answers."""
     clients: NotRequired[dict[str, list[int]]]
     """Only in a status. By symptom, such as `late_64_ms`: how many recent clients have had it, and of how many."""
+    slowdown: NotRequired[SlowdownData]
+    """Only in a status, while requests queue up."""
 
 
 class TrafficHistoryData(TypedDict):
@@ -644,6 +657,8 @@ class Counters(TypedDict):
     traffic: NotRequired[list[TrafficData]]
     services: NotRequired[list[ServiceTrafficData]]
     """Since farmd was started."""
+    limits: NotRequired[list[LimitData]]
+    blocked_networks: NotRequired[int]
 
 
 class EventData(TypedDict):

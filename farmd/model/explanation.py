@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
+from farmd.model.refusals import BlockData, ClientLimitsData
+
 
 class PlanesData(TypedDict):
     """In which bitmaps of the answering node the bucket is."""
@@ -44,5 +46,7 @@ class Explanation(TypedDict):
     group: str
     owner: str | None
     why: str
+    block: NotRequired[BlockData | None]
+    limits: NotRequired[ClientLimitsData | None]
     planes: PlanesData
     proof: ProofData | None

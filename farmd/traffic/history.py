@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Any, NamedTuple
 
@@ -71,6 +71,12 @@ class TrafficRecorder:
         """Return a service's counts in the steps that cover the last `seconds`."""
         numbers = range(int((now_s - seconds) // self.step_s), int(now_s // self.step_s) + 1)
         return sum_of_points(self._steps[one][1].get(service, TrafficPoint()) for one in numbers if one in self._steps)
+
+    def rates(self, service: str) -> Iterator[TrafficPoint]:
+        """Yield a service's rates in each step in which it had traffic."""
+        for measured_s, points in self._steps.values():
+            if service in points:
+                yield TrafficPoint(*(count / measured_s for count in points[service]))
 
     def as_data(self, now_s: float, seconds: int, service: str | None = None) -> TrafficHistoryData:
         """Return the completed steps of the last `seconds`, of one service or of each."""

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from farmd.lab.crowd import add_addresses
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from tests.acceptance.visitors import AS_INSTALLED, Visitors
@@ -169,6 +170,23 @@ def test_top_and_the_metrics_show_the_traffic_of_website_and_database(lab):
     Farm(lab).wait("both show requests on each node that serves", lambda: busy <= in_top() & in_metrics(), seconds=90)
     wait_healthy(lab)
     assert re.search(r"(?m)^nginx +served", must(lab, "node3", "farmctl top --once --clients"))
+
+
+def test_a_block_on_one_node_refuses_a_client_on_all_until_it_is_removed(lab):
+    add_addresses(lab.plan)
+
+    def served():
+        ask = f"curl -fs -o /dev/null -m 5 --interface $a http://{VIP}/ && echo $a"
+        return len(
+            lab.exec(
+                "client1", ["sh", "-c", f"for a in $(seq -f 10.77.0.%g 160 175); do {ask} & done; wait"]
+            ).stdout.split()
+        )
+
+    must(lab, "node2", "farmctl block 10.77.0.160/28 --for 1h")
+    assert served() == 0
+    must(lab, "node3", "farmctl block --list | farmctl block --remove --file -")
+    assert served() == 16
 
 
 def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_the_new_site(lab, visitors, commits):

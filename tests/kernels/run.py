@@ -66,6 +66,8 @@ TESTS = (
     "tests/packet/test_obstacles.py::test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported",
     "tests/packet/test_obstacles.py::test_a_filter_that_was_taken_off_its_interface_comes_back",
     "tests/packet/test_guests.py::test_a_guests_connection_outlives_a_move_of_its_bucket",
+    "tests/packet/test_refusing.py::test_a_block_drops_all_protocols_for_a_vip_and_nothing_else",
+    "tests/packet/test_refusing.py::test_of_many_syns_at_once_only_the_allowed_ones_connect",
     "tests/packet/test_sessions.py::test_a_move",
     "tests/packet/test_neighbours.py::test_arp",
     "tests/packet/test_neighbours.py::test_neighbour_discovery",

@@ -12,7 +12,8 @@ _MEMBERSHIP = (
 )
 _PACKETS = (
     "packet/* native/* lab/balancing* lab/delivery lab/faults lab/nat lab/notice lab/quic lab/rules "
-    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch lab/edge"
+    "lab/serving lab/upgrade servers/previous_directed servers/reference_site servers/strict_switch "
+    "servers/refusing lab/edge"
 )
 _NETWORK = (
     "lab/bgp lab/cut_off lab/delivery lab/external lab/floating lab/guests lab/host lab/nat lab/neighbours "
@@ -64,6 +65,7 @@ SUBJECTS = {
     "cext/checksum": f"{_SHARED_PATHS} checksum/* mirror/*",
     "farmd/filter": _PACKETS,
     "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
+    "farmd/blocking": "servers/refusing",
     "farmd/balancing": _BALANCING,
     "farmd/traffic": f"{_BALANCING} browser/pages",
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",

@@ -84,6 +84,12 @@ CASES = [  # The only alert that fires, after how many seconds, and on what.
     *(("FarmMirrorNotInSync", 60, [*ONE, cause("at-risk", code)]) for code in sorted(STANDBY_BEHIND)),
     ("FarmMirrorNotInSync", 660, [*ONE, cause("planned", "not-in-sync")]),
     ("FarmStandbyBroken", 60, [*ONE, cause("at-risk", "standby-test-failed")]),
+    ("FarmOverloaded", 60, [*ONE, cause("at-risk", "overloaded")]),
+    (
+        "FarmGreedyClient",
+        30,
+        [*ONE, cause("at-risk", "greedy-client"), series("farm_greedy_client", client="192.0.2.7")],
+    ),
     ("FarmServiceAtRisk", 60, [*ONE, cause("at-risk", "of-a-later-release"), cause("warning", "no-tiebreaker")]),
     (
         "FarmNodeSlow",

@@ -176,6 +176,11 @@ __u64 bpf_ktime_get_boot_ns(void)
 	return running.node->boot_ns;
 }
 
+__u64 bpf_ktime_get_coarse_ns(void)
+{
+	return running.node->boot_ns;
+}
+
 __u64 bpf_ktime_get_ns(void)
 {
 	return running.node->boot_ns;
@@ -464,27 +469,27 @@ struct reply node_classify(struct node *node, const struct request *request, __u
 }
 
 static const struct payload spoken[] = {
-    {0, ""},
-    {80, "GET /"},
-    {200, "HTTP/1.1 503"},
-    {9, {0, 0, 0, 4, 1}},	// HTTP/2's SETTINGS ACK
-    {517, {22, 3, 1, 2, 0, 1}}, // ClientHello
-    {80, {20, 3, 3, 0, 1}},	// ChangeCipherSpec and Finished
-    {271, {23, 3, 3, 1, 10}},	// a ticket
-    {35, {23, 3, 3, 0, 30}},	// a control frame
-    {281, {23, 3, 3, 1, 20}},
+    {0, .head = ""},
+    {80, .head = "GET /"},
+    {200, .head = "HTTP/1.1 503"},
+    {9, .head = {0, .head = 0, 0, 4, 1}},	// HTTP/2's SETTINGS ACK
+    {517, .head = {22, .head = 3, 1, 2, 0, 1}}, // ClientHello
+    {80, .head = {20, .head = 3, 3, 0, 1}},	// ChangeCipherSpec and Finished
+    {271, .head = {23, .head = 3, 3, 1, 10}},	// a ticket
+    {35, .head = {23, .head = 3, 3, 0, 30}},	// a control frame
+    {281, .head = {23, .head = 3, 3, 1, 20}},
 };
 
 void node_converse(struct node *node, __u64 seed)
 {
 	static const __u8 flags[16] = {TCP_SYN, TCP_SYN, TCP_FIN, TCP_RST};
-	struct metered m = {.rule = 1, .p.client_port = seed & 0xffff};
+	struct metered m = {.whose = whose_of(1, 0, 0), .hash = stir(0, seed & 0xffff)};
 	int has_asked = 0;
 	__u32 slot;
 
 	memset(&running, 0, sizeof(running));
 	running.node = node;
-	slot = farm_find_wait(&m);
+	slot = find_wait(m.hash);
 	if (slot != NO_SLOT)
 		wait_at(slot)->key.word = 0;
 	for (int i = 0; i < 64; i++) {
@@ -498,7 +503,7 @@ void node_converse(struct node *node, __u64 seed)
 		if (seed & 1) {
 			m.sequence += m.data.bytes;
 			has_asked |= m.data.bytes > 0;
-			farm_follow_client(&m);
+			follow_client(&m);
 			continue;
 		}
 		m.flags |= TCP_ACK;

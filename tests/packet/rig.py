@@ -92,6 +92,14 @@ class Rig:
         index, mac = line.split(":")[0], line.split("link/ether ")[1].split()[0]
         return InterfaceFacts(name, int(index), mac_bytes(mac), kind, kind, 1500)
 
+    def add_addresses(self) -> None:
+        """Give the node the VIPs and the client its addresses, for real sockets."""
+        for space, four, six in ((self.node, VIP4, VIP6), (self.client, CLIENT4, CLIENT6)):
+            space.ip(f"addr add {four}/24 dev eth0")
+            space.ip(f"addr add {six}/64 dev eth0 nodad")
+        for client in (CLIENT4, CLIENT6):
+            self.node.ip(f"neigh replace {client} lladdr {CLIENT_MAC} dev eth0")
+
     def attach(self, settings: FarmConfig | None = None) -> Filter:
         """Attach as the daemon does when it starts."""
         return self.run(Filter.attach, settings or self.config, KEY, [self.facts])

@@ -109,11 +109,7 @@ class Node:
 @pytest.fixture(scope="module", params=[AttachMode.TC, AttachMode.GENERIC])
 def wired(request):
     with Rig("meter", request.param) as rig:
-        for space, four, six in ((rig.node, VIP4, VIP6), (rig.client, CLIENT4, CLIENT6)):
-            space.ip(f"addr add {four}/24 dev eth0")
-            space.ip(f"addr add {six}/64 dev eth0 nodad")
-        for client in (CLIENT4, CLIENT6):
-            rig.node.ip(f"neigh replace {client} lladdr {CLIENT_MAC} dev eth0")
+        rig.add_addresses()
         yield rig
 
 

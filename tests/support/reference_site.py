@@ -4,13 +4,16 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from farmd.config import edit
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import LabPlan
-from farmd.lab.site import ReferenceSite
+from farmd.lab.site import MODULE, ReferenceSite
 from tests.lab.conftest import lab_name
 from tests.servers.bytecode import install_on_all
 from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
+
+MODULE_FILE = f"/etc/farmd/modules/{MODULE}/module.toml"
 
 
 @contextmanager
@@ -34,6 +37,13 @@ def reference_site() -> Iterator[ReferenceSite]:
     with site_servers() as site:
         site.form()
         yield site
+
+
+def edit_module(site: ReferenceSite, *edits: edit.Set | edit.Remove) -> None:
+    file = site.lab.server(site.nodes[0]).path(MODULE_FILE)
+    file.write_text(edit.edit(file.read_text(), *edits))
+    site.type_in(site.nodes[0], "farmctl apply")
+    site.wait_healthy()
 
 
 def failed(views: list[PageView]) -> list[PageView]:

@@ -26,6 +26,7 @@ _MIRROR = COMMON | {"channel", "trees", "mirror.protocol"}
 _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
     *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
+    "blocking",
     "mirror.connection",  # For the calls to an agent.
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
@@ -43,6 +44,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "client": COMMON,
     "balancing": {"model"},
     "filter": COMMON,
+    "blocking": COMMON | {"filter"},
     "host": COMMON,
     "cluster.protocol": COMMON,
     "cluster.engine": COMMON | {"filter", "host", "cluster.protocol"},

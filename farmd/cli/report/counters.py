@@ -7,6 +7,7 @@ from farmd.base.phrases import duration
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.model.answers import ServiceTrafficData, TrafficData
+from farmd.model.refusals import LimitData
 
 _TRAFFIC = ("CONNECTIONS", "BYTES IN", "BYTES OUT", "RESETS", "ERRORS", "WAITING", "ANSWERS", "MEAN")
 
@@ -20,6 +21,7 @@ def counters(session: Session) -> None:
     The second table has each rule's traffic. A request is data from a client, and the next data back is its answer.
     WAITING requests have no answer now. MEAN is the time to the answer. ERRORS are statuses from 500 in plain HTTP.
     The third table has each service's traffic. Its ERRORS include those that only an access log shows, as under TLS.
+    Last come the clients that have hit a limit.
     """
     answer = session.client().counters()
     ordered = sorted(answer.data["counters"], key=lambda one: (one["rule"] or "", one["verdict"], one["reason"]))
@@ -32,7 +34,20 @@ def counters(session: Session) -> None:
         services = [_traffic_row(one["service"], one, sum(one["answers_by_time"])) for one in used]
         shown += f"\n\nIn the {duration(used[0]['seconds'])} since farmd started, with the errors in access logs:\n"
         shown += table(("SERVICE", *_TRAFFIC), services, right=_TRAFFIC)
+    for limit in answer.data.get("limits", ()):
+        shown += f"\n\n{_limit_text(limit)}"
     session.show(answer, shown)
+
+
+def _limit_text(limit: LimitData) -> str:
+    fate = "would have been refused, but this is a dry run" if limit["dry_run"] else "were refused"
+    text = (
+        f"Limits of {limit['name']}: {limit['over_connections']:,} attempts beyond the open connections "
+        f"and {limit['over_connections_per_second']:,} beyond the rate {fate}."
+    )
+    rows = [(client["client"], str(client["connections"]), str(client["attempts"])) for client in limit["clients"]]
+    head = ("CLIENT", "OPEN", "ATTEMPTS")
+    return f"{text}\n{table(head, rows, right=head[1:])}" if rows else text
 
 
 def _traffic_row(name: str, one: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:

@@ -3,13 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Annotated
 
 import typer
 
+from farmd.cli.block import block_text
 from farmd.cli.output import Style
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import FILTER_DISAGREES
@@ -134,6 +135,7 @@ def render(data: Explanation, node: str, style: Style) -> str:
     owner = style(data["owner"], "bold") if data["owner"] else "no node"
     ignored = "  (the port does not count)" if data["affinity"] == Affinity.CLIENT_IP else ""
     lines = [f"client {client} -> {owner}"]
+    lines += _refusals(data, node, style)
     packet = data.get("packet", PacketKind.OPENING)
     if packet != PacketKind.OPENING:
         lines.append(_line("packet", packet))
@@ -162,6 +164,24 @@ def render(data: Explanation, node: str, style: Style) -> str:
         reason += f", on to {proof['sent_to']}" if proof["sent_to"] else ""
         lines.append(_line("proof", f"the filter on {proof['node']} says {proof['verdict']}{reason}: {agreed}"))
     return "\n".join(lines)
+
+
+def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
+    if block := data.get("block"):
+        undo = f"farmctl block --remove {block['networks'][0]}"
+        yield _line("refused", style(f"blocked {block_text(block)}; `{undo}` ends that", "red"))
+    if not (limits := data.get("limits")):
+        return
+    allowed = [f"{limits['connections']} open"] if limits["connections"] else []
+    allowed += [f"{limits['connections_per_second']} new a second"] if limits["connections_per_second"] else []
+    text = f"connections on each node: {', '.join(allowed)}"
+    if limits["is_exempt"] or limits["dry_run"]:
+        text += "; this client is exempt" if limits["is_exempt"] else "; a dry run, which refuses none"
+    elif data["proof"] and data["proof"]["reason"] == "drop-over-limit":
+        yield _line("refused", style(f"it has reached a limit on {node}, so its new connections wait", "red"))
+    elif data["owner"] not in (None, node):
+        text += f"; add `--node {data['owner']}` to see whether it has reached them"
+    yield _line("limits", text)
 
 
 def _line(name: str, text: str) -> str:

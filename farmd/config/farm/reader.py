@@ -178,6 +178,7 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         health=_health(file),
         notify=_notify(file, folder),
         outside_vips=_outside_vips(file),
+        client_limits=tuple((rule.name, rule.client_limits.value()) for rule in file.rule if rule.client_limits),
         bgp=farm.bgp,
         routing_socket=None if node.routing_socket is None else folder / node.routing_socket,
     )

@@ -34,7 +34,9 @@ from farmd.config.mirror.exclusions import MAX_PATTERNS
 from farmd.config.module.values import Balance, host_port
 from farmd.config.shared_paths import MAX_SHARED, SharedPath
 from farmd.config.store_url import check_place
+from farmd.model.networks import network_text, pack_network
 from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, Role
+from farmd.model.refusals import MAX_EXEMPT, ConnectionLimits
 from farmd.model.rules import ALL_PORTS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol
 
 MAX_ADDRESSES = 4
@@ -277,6 +279,28 @@ class GroupTable(Table):
     weights: dict[str, Weight] = {}
 
 
+def _network(value: object) -> str:
+    text = _text(value)
+    try:
+        return network_text(pack_network(text))
+    except ValueError as error:
+        hint = 'Write one such as "203.0.113.7" or "2001:db8:7::/48".'
+        raise refuse(f"is {shown(text)}, which {error}", hint, trimmed(text)) from None
+
+
+class LimitsTable(Table):
+    """`client_limits` of a rule or module: what one client may use on each node."""
+
+    connections: Annotated[int, Field(ge=0, le=100_000)] = 0
+    connections_per_second: Annotated[int, Field(ge=0, le=100_000)] = 0
+    exempt: Annotated[list[Annotated[str, PlainValidator(_network)]], Field(max_length=MAX_EXEMPT)] = []
+    dry_run: bool = False
+
+    def value(self) -> ConnectionLimits:
+        """What it says."""
+        return ConnectionLimits(self.connections, self.connections_per_second, tuple(self.exempt), self.dry_run)
+
+
 class RuleTable(Table):
     """`[[rule]]`: traffic that is shared out, and by what."""
 
@@ -286,6 +310,7 @@ class RuleTable(Table):
     port: Annotated[range, PlainValidator(ports_value)]
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] = Affinity.CLIENT_IP
     group: Name = "default"
+    client_limits: LimitsTable | None = None
 
 
 class MetricsTable(Table):

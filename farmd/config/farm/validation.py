@@ -39,6 +39,7 @@ def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = 
         *_vips(file),
         *_groups(file, single),
         *_rules(file),
+        *_client_limits(file),
         *_health(file),
         *_bgp(file, single),
     ]
@@ -318,6 +319,18 @@ def _rules(file: FarmFile) -> Iterator[ValidationError]:
             step = f'Add a [[group]] with name = "{rule.group}".'
             cause = f'there is no group "{rule.group}"'
             yield ValidationError(("rule", i, "group"), cause, suggestion(rule.group, groups, step))
+
+
+def _client_limits(file: FarmFile) -> Iterator[ValidationError]:
+    for i, rule in enumerate(file.rule):
+        if rule.client_limits is None:
+            continue
+        place = ("rule", i, "client_limits")
+        if file.farm.delivery is Delivery.EXTERNAL:
+            cause = '"client_limits" need the filter, and delivery "external" has none'
+            yield ValidationError(place, cause, "Remove them, and set limits in the load balancer or the web server.")
+        elif rule.protocol is Protocol.UDP:
+            yield ValidationError(place, '"client_limits" count TCP connections, and this is UDP', "Remove them.")
 
 
 def _overlaps(file: FarmFile) -> Iterator[ValidationError]:

@@ -17,6 +17,7 @@ from pathlib import Path
 from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath
 from farmd.model.nodes import NodeId, Role
+from farmd.model.refusals import ConnectionLimits, LimitedRules
 from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 
 API_PORT = 4807
@@ -309,6 +310,8 @@ class ApplicationsConfig:
     """VIPs that belong to one node with all protocols, and are at its own MAC address."""
     balanced_plain_groups: frozenset[str] = frozenset()
     """The groups of farm.toml itself, if it says `balance = "load"`. By name: those in force may have other indexes."""
+    client_limits: tuple[tuple[str, ConnectionLimits], ...] = ()
+    """With the name of each rule that has any."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "vips", _AddressTuple(self.vips))
@@ -318,6 +321,19 @@ class ApplicationsConfig:
     def service_rules(self) -> tuple[Rule, ...]:
         """The rules that name a service's ports. Those of a floating VIP do not: perhaps nothing listens there."""
         return tuple(rule for rule in self.rules if rule.vip not in self.floating_vips)
+
+    @cached_property
+    def limited_rules(self) -> tuple[LimitedRules, ...]:
+        """The rules that limit each client. Those of one module count together."""
+        by_rule = dict(self.client_limits)
+        modules = {module.name for module in self.modules}
+        indices: dict[tuple[str, ConnectionLimits], list[int]] = {}
+        for rule in self.rules:
+            if (limits := by_rule.get(rule.name)) and (limits.connections or limits.connections_per_second):
+                group = self.groups[rule.group].name
+                name = group if group in modules else f"rule {rule.name}"
+                indices.setdefault((name, limits), []).append(rule.index)
+        return tuple(LimitedRules(name, tuple(rules), limits) for (name, limits), rules in indices.items())
 
     @cached_property
     def https_rules(self) -> tuple[Rule, ...]:

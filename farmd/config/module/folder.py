@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from farmd.config.positions import ValidationError
 from farmd.config.text_file import encoding_of
 from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
 from farmd.model.nodes import Role
+from farmd.model.rules import Protocol
 
 if TYPE_CHECKING:
     from farmd.config.farm.schema import FarmFile, GroupTable, RuleTable
@@ -169,8 +171,10 @@ def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
 
 
 def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
-    from farmd.config.farm.schema import RuleTable
+    from farmd.config.farm.schema import LimitsTable, RuleTable
 
+    limits = module.client_limits and LimitsTable.model_construct(**asdict(module.client_limits))
+    has_tcp = any(rule.protocol is Protocol.TCP for rule in module.rules)
     places = {vip: f".{number}" for number, vip in enumerate(module.vips, 1) if len(module.vips) > 1}
     for rule in module.rules:
         place = places.get(rule.vip, "")
@@ -181,4 +185,5 @@ def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
             port=rule.ports,
             affinity=rule.affinity,
             group=module.name,
+            client_limits=None if has_tcp and rule.protocol is Protocol.UDP else limits,
         )

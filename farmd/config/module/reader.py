@@ -138,6 +138,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         balance=file.balance,
         access_logs=file.access_log,
         move_connections=file.move_connections,
+        client_limits=file.client_limits.value() if file.client_limits else None,
     )
 
 

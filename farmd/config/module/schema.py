@@ -15,6 +15,7 @@ from farmd.config import spellings
 from farmd.config.durations import seconds
 from farmd.config.farm.schema import (
     FilePath,
+    LimitsTable,
     Name,
     OneAddress,
     SharedTable,
@@ -329,6 +330,7 @@ class ModuleFile(Table):
     priorities: dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]] = Field(default={})
     failback: Annotated[bool | tuple[str, ...], PlainValidator(_failback)] = False
     failback_delay: Duration = 0.0
+    client_limits: LimitsTable | None = None
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])

@@ -16,6 +16,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from farmd.config.shared_paths import SharedPath
+from farmd.model.refusals import ConnectionLimits
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
 
 TLS = "tls"
@@ -381,6 +382,7 @@ class ModuleConfig:
     access_logs: tuple[Path, ...] = ()
     """Where its application logs the status of each HTTP request."""
     move_connections: MoveConnections = MoveConnections.HTTP
+    client_limits: ConnectionLimits | None = None
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

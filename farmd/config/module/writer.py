@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from farmd.config.durations import UNITS
 from farmd.config.module.reader import usual_agent_name, usual_check
@@ -65,6 +65,9 @@ balance = "load"                        # a slow or failing node gets fewer clie
 def render_module(module: ModuleConfig) -> str:
     """A `module.toml` that means the same, without what is the default."""
     lines = [*_settings(module)]
+    if module.client_limits is not None:
+        lines += ["", "[client_limits]"]
+        lines += [f"{key} = {json.dumps(value)}" for key, value in asdict(module.client_limits).items() if value]
     for vip in module.vips:
         lines += ["", "[[vip]]", f'address = "{vip}"']
     for rule, address in () if module.floating else _rules(module):

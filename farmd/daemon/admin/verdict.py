@@ -207,8 +207,10 @@ def _signs(status: FarmStatus) -> object:
 
 
 def _clients_fail(status: FarmStatus) -> bool:
-    """Whether most clients here get errors. They may be too few for a problem, and enough with those of the others."""
+    """Whether most clients here get errors, or queue up. That may be a problem only together with the other nodes."""
     for traffic in status.get("traffic", ()):
+        if "slowdown" in traffic:
+            return True
         for symptom in ("error", "logged_error"):
             failed, clients = traffic.get("clients", {}).get(symptom, (0, 0))
             if failed and 2 * failed >= clients:

@@ -16,7 +16,7 @@ from farmd import __version__
 from farmd.config.toml_text import tables
 from farmd.daemon.runtime.routes import ApiRoute, fields_of
 from farmd.findings.catalogue import kinds_by_code
-from farmd.model import answers, explanation, rolling, storydata
+from farmd.model import answers, explanation, refusals, rolling, storydata
 
 _ERROR = "Error"
 _PLAIN = {str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
@@ -31,7 +31,7 @@ def public_routes() -> dict[str, Any]:
 def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     """The document for these paths. Shapes of answers are those of `farmd.model`."""
     schemas: dict[str, Any] = {}
-    shapes = vars(answers) | vars(explanation) | vars(rolling) | vars(storydata)
+    shapes = vars(answers) | vars(explanation) | vars(refusals) | vars(rolling) | vars(storydata)
     for kind in sorted({_ERROR, *(each.kind for each in paths if each.kind)}):
         shape = shapes.get(kind) or shapes.get(f"{kind}Data")
         schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)

@@ -16,11 +16,10 @@ from farmd.trace.packets import read_frame
 
 SAMPLE_S = 1.0
 _WANTED = WantedPackets(frozenset({Verdict.PASS}), rate=2000)
-_MOST_CLIENTS = 50
 
 
 def busiest_clients(config: FarmConfig) -> list[BusyClientData]:
-    """Sample for `SAMPLE_S`, and return the clients with the most packets. Raises FarmError while a trace runs."""
+    """Sample for `SAMPLE_S`, and return the clients, the busiest first. Raises FarmError while a trace runs."""
     samples: list[Sample] = []
     with Tap(config.pin_dir, _WANTED) as tap:
         began_s = time.monotonic()
@@ -48,5 +47,5 @@ def busiest_clients(config: FarmConfig) -> list[BusyClientData]:
             bytes_per_second=round(weight * sizes[address, service], 1),
             connections_per_second=round(weight * openings[address, service], 1),
         )
-        for (address, service), count in packets.most_common(_MOST_CLIENTS)
+        for (address, service), count in packets.most_common()
     ]

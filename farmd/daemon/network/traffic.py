@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 
 from starlette.requests import Request
@@ -14,6 +14,7 @@ from starlette.requests import Request
 from farmd.balancing.outliers import PROOF
 from farmd.balancing.tallies import Symptom, Votes, Window
 from farmd.base.clock import boot_ns
+from farmd.base.errors import FarmError
 from farmd.base.shared import SharedAnswer
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
@@ -24,10 +25,16 @@ from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
-from farmd.model.answers import BusiestClients, TrafficHistoryData
+from farmd.model.answers import BusiestClients, SlowdownData, TrafficHistoryData
+from farmd.model.networks import PackedNetwork, host_network, pack_network
 from farmd.model.statuses import StatusCounts
 from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
 from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
+from farmd.traffic.overload import greedy_client, slowdown
+
+_SHOWN_CLIENTS = 50
+_SEARCH_S = 5.0
+"""How often the packets of a slow service are sampled."""
 
 
 class TrafficMonitor(Controller):
@@ -51,6 +58,9 @@ class TrafficMonitor(Controller):
         self._logged_errors = Counter[str]()
         self._logged_requests = Counter[str]()
         self._sample = SharedAnswer(lambda: asyncio.to_thread(busiest_clients, config), SAMPLE_S / 2)
+        self._slowdowns: dict[str, SlowdownData] = {}
+        self._greedy: dict[str, tuple[str, int]] = {}
+        self._search_s = 0.0
         self.ledger = TrafficLedger(self._services, self._recorders, logged_https_rules(config))
 
     async def run(self) -> None:
@@ -71,6 +81,7 @@ class TrafficMonitor(Controller):
         self._logged_requests = requests
         for group, clients in self._balancing.trial.items():
             clients.statuses += counts.get(self._config.groups[group].name, StatusCounts())
+        await self._find_slowdowns()
         findings = [
             ACCESS_LOG_SILENT(module=name, paths=list(map(str, self._config.access_logs[self._groups[name]])))
             for name in self.ledger.silent_logs()
@@ -80,7 +91,40 @@ class TrafficMonitor(Controller):
     async def show(self) -> ControllerStatus:
         """The last seconds of each service that has clients."""
         recent = [traffic | {"clients": self._clients(traffic["service"])} for traffic in self.ledger.recent()]
+        for traffic in recent:
+            if found := self._slowdowns.get(traffic["service"]):
+                traffic["slowdown"] = found
         return replace(await super().show(), data=recent)
+
+    async def _find_slowdowns(self) -> None:
+        """Not of a database: one busy client and a batch of slow queries are its daily life."""
+        slow = {}
+        for recent in self.ledger.recent():
+            service = recent["service"]
+            history = (point for recorder in self._recorders for point in recorder.rates(service))
+            if (found := slowdown(recent, history)) and service not in self._config.single:
+                slow[service] = found
+        if slow and (now_s := boot_ns() / 1e9) >= self._search_s:
+            self._search_s = now_s + _SEARCH_S
+            with suppress(FarmError):  # A trace has the tap.
+                sample = await self._sample.get()
+                for service in slow:
+                    clients = (client for client in sample if client["service"] == service)
+                    if greedy := greedy_client(clients, self._exempt(service)):
+                        self._greedy[service] = greedy
+        # A client stays named until the queue is gone, so one thin sample does not change the verdict.
+        self._greedy = {service: greedy for service, greedy in self._greedy.items() if service in slow}
+        for service, (client, percent) in self._greedy.items():
+            slow[service].update({"client": client, "client_percent": percent})
+        self._slowdowns = slow
+
+    def _exempt(self, service: str) -> set[PackedNetwork]:
+        exempt = {host_network(address) for member in self._config.members for address in member.addresses}
+        rules = {rule.name for rule in self._config.rules if self._services[rule.index] == service}
+        for rule, limits in self._config.client_limits:
+            if rule in rules:
+                exempt.update(map(pack_network, limits.exempt))
+        return exempt
 
     def _clients(self, service: str) -> dict[str, list[int]]:
         """Return how the clients of the last seconds have fared; on a quiet site, those of the last minute."""
@@ -104,7 +148,7 @@ class TrafficMonitor(Controller):
     async def _busiest(self, request: Request) -> BusiestClients:
         """Sample the packets for a second."""
         Query(request, set())
-        return {"clients": await self._sample.get()}
+        return {"clients": (await self._sample.get())[:_SHOWN_CLIENTS]}
 
 
 def logged_https_rules(config: FarmConfig) -> set[int]:

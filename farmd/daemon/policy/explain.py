@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from ipaddress import ip_network
 
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
@@ -24,6 +25,7 @@ from farmd.model.buckets import BUCKETS
 from farmd.model.explanation import Explanation, PlanesData, ProofData
 from farmd.model.nodes import NodeId
 from farmd.model.question import PacketKind, Question
+from farmd.model.refusals import ClientLimitsData
 from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
 from farmd.model.siphash import client_message, network_of, siphash13
 from farmd.model.view import View
@@ -34,6 +36,8 @@ _ANY_ID = 0xFA12
 """Stands for the identification of a packet when the question named none."""
 _LOST_ID = 0xFA13
 """The same for a fragment whose first fragment is lost. It differs, because the filter may remember `_ANY_ID`."""
+_REFUSALS = (Reason.DROP_NO_LISTENER, Reason.DROP_BLOCKED, Reason.DROP_OVER_LIMIT)
+"""Why a node drops a client of its own."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +112,7 @@ def explain(
         owner=None if owner is None else _name(config, owner),
         why=_LOST if case.lost else refused + _why(config, report, case.group, owner),
         planes=bits,
+        limits=_limits(config, rule, question.client),
         proof=None
         if probe is None
         else _prove(config, case, probe, bits, owner, lease_valid=report.deadline_ns > now_ns),
@@ -115,6 +120,20 @@ def explain(
 
 
 _LOST = "only the first fragment has the ports, and on this VIP the choice of the node depends on them"
+
+
+def _limits(config: FarmConfig, rule: Rule | None, client: Address) -> ClientLimitsData | None:
+    for limited in config.limited_rules:
+        if rule is not None and rule.index in limited.rules:
+            limits = limited.limits
+            is_node = any(client in member.addresses for member in config.members)
+            return ClientLimitsData(
+                connections=limits.connections,
+                connections_per_second=limits.connections_per_second,
+                dry_run=limits.dry_run,
+                is_exempt=is_node or any(client in ip_network(network) for network in limits.exempt),
+            )
+    return None
 
 
 def _case(config: FarmConfig, question: Question) -> _Case:
@@ -244,7 +263,7 @@ def _prove(
         verdict=seen.verdict,
         reason=seen.reason,
         sent_to=_name(config, owner) if owner is not None and seen.reason is Reason.SENT_TO_OWNER else None,
-        agrees=seen.verdict in expected or seen.reason is Reason.DROP_NO_LISTENER,
+        agrees=seen.verdict in expected or seen.reason in _REFUSALS,
     )
 
 

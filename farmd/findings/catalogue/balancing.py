@@ -69,3 +69,21 @@ FEW_ADDRESSES = warning(
     nodes_in="busiest",
 )
 FEW_CLIENTS_GET_ERRORS = CLIENTS_GET_ERRORS.variant(severity=Severity.WARNING)
+OVERLOADED = error(
+    "overloaded",
+    "{group} is much slower on all nodes than it was: answers take {now}, and usually {usual}",
+    "`farmctl top --clients` shows who sends most. If the traffic is as usual, look at what the nodes share, such as "
+    "a database",
+    runbook="block-clients",
+    varying=("now", "usual"),
+    nodes_in="serving",
+)
+GREEDY_CLIENT = error(
+    "greedy-client",
+    "the client {address} overloads {group} with {percent} % of the packets on {serving}: answers take {now}, and "
+    "usually {usual}",
+    "Unless it is a proxy of yours, run `farmctl block {address} --for 1h`. `client_limits` stop the next such client",
+    runbook="block-clients",
+    varying=("now", "usual", "percent", "serving"),
+    nodes_in="serving",
+)

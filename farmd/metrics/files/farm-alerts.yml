@@ -137,9 +137,29 @@ groups:
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/switchover-refused.html'
 
+      - alert: FarmOverloaded
+        expr: group by (farm, service) (farm:risk{code=~"overloaded"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A service is much slower on all nodes than it was.
+          description: 'Requests queue up on all nodes (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl top --clients` shows who sends most.'
+          code: overloaded
+          runbook_url: '{{ $externalURL }}/user/farmd/how-to/block-clients.html'
+
+      - alert: FarmGreedyClient
+        expr: group by (farm, service, client) (farm_greedy_client) and on (farm) farm:risk{code=~"greedy-client"}
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: One client overloads a service.
+          description: '{{ $labels.client }} overloads {{ $labels.service }} of cluster {{ $labels.farm }}. Unless it is a proxy of yours, run `farmctl block {{ $labels.client }} --for 1h`.'
+          code: greedy-client
+          runbook_url: '{{ $externalURL }}/user/farmd/how-to/block-clients.html'
+
       # Every fault that has no alert of its own above.
       - alert: FarmServiceAtRisk
-        expr: topk by (farm, member, service) (1, farm:risk{code!~"mirror-peer-lost|mirror-port-blocked|module-failed|module-not-serving|module-waits|no-listener|node-failed|node-unseen|not-in-sync|resync-failed|standby-test-failed|vip-claimed"})
+        expr: topk by (farm, member, service) (1, farm:risk{code!~"greedy-client|mirror-peer-lost|mirror-port-blocked|module-failed|module-not-serving|module-waits|no-listener|node-failed|node-unseen|not-in-sync|overloaded|resync-failed|standby-test-failed|vip-claimed"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:

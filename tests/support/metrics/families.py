@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from farmd.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.findings.catalogue.members import NODE_FAILED
 from farmd.metrics.families import ExporterFacts, Reading, Scrape
 from farmd.metrics.totals import Totals
@@ -74,6 +75,16 @@ def counters() -> Counters:
             CounterData(rule="web", reason="accept-own", verdict="pass", packets=2**53),
         ],
         services=[RuleTraffic(answers=(1, 2, *[0] * 12, 4), waited_us=40_000_000).as_data("web", 60)],
+        limits=[
+            {
+                "name": "web",
+                "dry_run": False,
+                "over_connections": 7,
+                "over_connections_per_second": 0,
+                "clients": [{"client": "203.0.113.8", "connections": 2, "attempts": 7}],
+            }
+        ],
+        blocked_networks=2,
     )
 
 
@@ -90,4 +101,5 @@ def everything() -> Scrape:
     shown = status()
     shown["members"][2]["groups"][0]["hindrance"] = "no-listener"
     shown["problems"] = [NODE_FAILED(node="node3", port=4804).as_problem()]
+    shown["problems"].append(GREEDY_CLIENT(group="web", address="203.0.113.7", serving=["node1"]).as_problem())
     return Scrape(shown, counters(), totals(), (Reading("status", True, 0.002),))

@@ -63,11 +63,11 @@ def test_names_follow_prometheus_rules() -> None:
         assert not set(spec.labels) & {*COMMON_LABELS, "job", "instance"}
 
 
-def test_no_metric_could_name_a_client() -> None:
-    assert not {
-        label for spec in CATALOGUE.values() for label in spec.labels if "client" in label or "address" in label
-    }
-    values = {value for _, labels in samples(everything()) for _, value in labels}
+def test_no_metric_could_name_a_client_but_the_one_that_overloads_a_service() -> None:
+    naming = {name for name, spec in CATALOGUE.items() if re.search("client|address", " ".join(spec.labels))}
+    assert naming == {"farm_greedy_client"}
+    assert value(everything(), "farm_greedy_client", service="web", client="203.0.113.7") == 1
+    values = {value for name, labels in samples(everything()) if name not in naming for _, value in labels}
     assert not {value for value in values if re.fullmatch(r"\d+\.\d+\.\d+\.\d+|[0-9a-f]*::[0-9a-f:]*", value)}
 
 

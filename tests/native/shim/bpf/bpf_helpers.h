@@ -22,6 +22,7 @@ void *bpf_map_lookup_elem(const void *map, const void *key);
 long bpf_map_update_elem(const void *map, const void *key, const void *value, __u64 flags);
 __u64 bpf_jiffies64(void);
 __u64 bpf_ktime_get_boot_ns(void);
+__u64 bpf_ktime_get_coarse_ns(void);
 __u64 bpf_ktime_get_ns(void);
 void *bpf_ringbuf_reserve(void *map, __u64 bytes, __u64 flags);
 void bpf_ringbuf_submit(void *record, __u64 flags);

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A node's copy of the block list on its disk. It is SQLite, so one more ban does not rewrite a long list."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.blocking.ledger import BlockChange
+from farmd.model.networks import PackedNetwork, split_networks
+
+_SCHEMA = """
+PRAGMA synchronous = EXTRA;
+CREATE TABLE IF NOT EXISTS changes (serial INTEGER PRIMARY KEY, at_ns, node, author, until_ns, networks);
+CREATE TABLE IF NOT EXISTS peers (name TEXT PRIMARY KEY, serial, addresses);
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class BlockPeer:
+    """What this node has got from another one."""
+
+    serial: int = 0
+    addresses: frozenset[PackedNetwork] = frozenset()
+    """Its own, on the clients' networks."""
+
+
+def load(path: Path) -> tuple[list[BlockChange], dict[str, BlockPeer]]:
+    """Return the changes in their order, and the peers. A damaged file is set aside. Raises OSError."""
+    if not path.exists():
+        return [], {}
+    with _transaction(path) as database:
+        changes = []
+        for serial, at_ns, node, by, until_ns, networks in database.execute("SELECT * FROM changes ORDER BY serial"):
+            changes.append(BlockChange(at_ns, node, by, until_ns, set(split_networks(networks)), serial))
+        peers = {}
+        for name, serial, addresses in database.execute("SELECT * FROM peers"):
+            peers[name] = BlockPeer(serial, frozenset(split_networks(addresses)))
+    return changes, peers
+
+
+def save(path: Path, changes: Mapping[int, BlockChange | None], peers: Mapping[str, BlockPeer]) -> None:
+    """Write these changes by serial, delete those that are None, and replace the peers. Raises OSError."""
+    with _transaction(path) as database:
+        for serial, change in changes.items():
+            database.execute("DELETE FROM changes WHERE serial = ?", (serial,))
+            if change is not None:
+                row = (serial, change.at_ns, change.node, change.by, change.until_ns, b"".join(change.networks))
+                database.execute("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?)", row)
+        database.execute("DELETE FROM peers")
+        for name, peer in peers.items():
+            database.execute("INSERT INTO peers VALUES (?, ?, ?)", (name, peer.serial, b"".join(peer.addresses)))
+
+
+@contextmanager
+def _transaction(path: Path) -> Iterator[sqlite3.Connection]:
+    if not path.exists():
+        path.touch(0o600)
+    try:
+        with closing(sqlite3.connect(path)) as database, database:
+            database.executescript(_SCHEMA)
+            yield database
+    except sqlite3.DatabaseError as error:
+        if error.sqlite_errorcode in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            os.replace(path, path.with_suffix(".damaged"))
+        raise OSError(str(error)) from error

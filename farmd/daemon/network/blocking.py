@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Takes `farmctl block`, and keeps this node's list equal to the others': the shell around `farmd.blocking`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from functools import cache
+from itertools import cycle
+from typing import ClassVar
+
+from starlette.requests import Request
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.phrases import counted, duration, listed
+from farmd.blocking.replica import BlockReplica, ChangesPage
+from farmd.config.durations import MAX_S
+from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.network.client_sockets import ClientSockets
+from farmd.daemon.runtime.controller import Controller, StepResult
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.routes import ApiRoute, Query
+from farmd.filter.meter import TrafficMeter
+from farmd.findings.catalogue import blocking as found
+from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.host.net import addresses, sockets
+from farmd.model.answers import Operation
+from farmd.model.callers import AccessRole
+from farmd.model.events import EventType
+from farmd.model.interfaces import InterfaceFacts
+from farmd.model.networks import PackedNetwork, host_network, network_text, pack_network
+from farmd.model.nodes import NodeId
+from farmd.model.refusals import MAX_BLOCKED, BlockList, BlockResult
+
+_ROUND_S = 30.0
+"""After each such time one more peer is asked, in case a node has died between telling two of them."""
+_RETRY_S = 1.0
+_PEER_S = 10.0
+_DISK_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class BlockBody:
+    """What to block, or to unblock."""
+
+    MOST_BYTES: ClassVar[int] = 16 << 20
+    networks: list[str]
+    for_seconds: int | None = None
+    remove: bool = False
+
+
+class ClientBlocks(Controller):
+    """A node fetches from a peer when that tells it to, when either was away, and now and then."""
+
+    name = "blocks"
+    wakes_on = (EventType.VIEW_STARTED,)
+    tolerates = (FarmError, OSError, RuntimeError)  # Out of descriptors or threads.
+
+    def __init__(
+        self,
+        config: FarmConfig,
+        hash_key: bytes,
+        nodes: ClusterNodes,
+        clients: ClientSockets,
+        heard: Callable[[], Awaitable[Collection[NodeId]]],
+        interfaces: Callable[[], Sequence[InterfaceFacts]],
+    ) -> None:
+        super().__init__()
+        self.routes = (
+            ApiRoute("/v1/blocks", "BlockList", self._list),
+            ApiRoute("/v1/blocks", "BlockResult", self._change, "POST", AccessRole.CONTROL),
+            ApiRoute("/v1/blocks/changes", "BlockChanges", self._page),
+            ApiRoute("/v1/blocks/news", "Operation", self._take_news, "POST", is_command=False),
+        )
+        self.replica = BlockReplica(config)
+        self._config = config
+        self._hash_key = hash_key
+        self._nodes = nodes
+        self._clients = clients
+        self._heard = heard
+        self._interfaces = interfaces
+        self._unasked = set(nodes.others)
+        self._untold: set[str] = set()
+        self._turns = cycle(nodes.others)
+        self._round_s = 0.0
+        self._retry_s = _RETRY_S
+
+    async def step(self) -> StepResult:
+        """End what has expired, exchange changes with the peers that are due, and save."""
+        self._note_own_addresses()
+        findings = []
+        try:
+            await asyncio.to_thread(self.replica.expire)
+            self._retry_s = _RETRY_S if await self._exchange() else min(1.5 * self._retry_s, _ROUND_S)
+            if self.replica.has_new_blocks:
+                self.replica.has_new_blocks = False
+                await asyncio.to_thread(self._end_connections)
+            await asyncio.to_thread(self.replica.save)
+            pause_s = await asyncio.to_thread(self.replica.expire)
+        except (FarmError, OSError) as error:
+            pause_s = _RETRY_S
+            if self.replica.has_changes:
+                cause = error.cause if isinstance(error, FarmError) else reason(error)
+                findings.append(found.BLOCKS_NOT_KEPT(cause=cause, folder=self._config.state_dir))
+        return StepResult(findings, again_s=min(pause_s, self._retry_s if self._unasked or self._untold else _ROUND_S))
+
+    def _note_own_addresses(self) -> None:
+        own = addresses.with_networks({facts.ifindex for facts in self._interfaces()})
+        self.replica.own_addresses = frozenset(host_network(address.ip) for address, _ in own)
+
+    async def _exchange(self) -> bool:
+        """Returns whether all peers that are there have answered."""
+        now_s = asyncio.get_running_loop().time()
+        if self._nodes.others and now_s >= self._round_s:
+            self._round_s = now_s + _ROUND_S
+            self._unasked.add(next(self._turns))
+        away = await self._away()
+        self._unasked |= away
+        if self.replica.has_changes:
+            self._untold |= away
+        await asyncio.gather(*map(self._try_fetch, self._unasked - away), *map(self._tell, self._untold - away))
+        return self._unasked | self._untold <= away
+
+    async def _away(self) -> set[str]:
+        heard = await self._heard()  # Nobody, while the engine restarts.
+        silent = {member.name for member in self._config.members if heard and member.id not in heard}
+        return silent.intersection(self._nodes.others)
+
+    async def _fetch(self, peer: str) -> None:
+        while True:
+            serial = await asyncio.to_thread(self.replica.serial_of, peer)
+            page = (await self._nodes.call(peer, "GET", f"/v1/blocks/changes?after={serial}", within_s=_PEER_S)).data
+            await asyncio.to_thread(self.replica.merge, peer, page)
+            if not page["has_more"]:
+                return
+
+    async def _try_fetch(self, peer: str) -> None:
+        with suppress(FarmError):
+            await self._fetch(peer)
+            self._unasked.discard(peer)
+
+    async def _tell(self, peer: str) -> None:
+        self._untold.discard(peer)
+        try:
+            await self._nodes.call(peer, "POST", "/v1/blocks/news", {"node": self._config.me.name}, within_s=_PEER_S)
+        except FarmError:
+            self._untold.add(peer)
+
+    def _end_connections(self) -> None:
+        """Reset the connections of blocked clients, which would hold the application's workers until they time out."""
+        is_blocked = cache(lambda client: self.replica.block_of(host_network(client)))
+        ended = []
+        with closing(TrafficMeter(self._config.pin_dir)) as meter:
+            for socket in self._clients.sockets(range(len(self._config.groups))):
+                if is_blocked(socket.connection.client):
+                    meter.forget(self._hash_key, socket.ends)
+                    ended.append(socket.connection)
+        sockets.end(ended)
+
+    # -- the API ----------------------------------------------------------------------------------------------------
+
+    async def _list(self, request: Request) -> BlockList:
+        """All blocks that this node knows."""
+        Query(request, set())
+        return BlockList(blocks=await asyncio.to_thread(self.replica.blocks))
+
+    async def _change(self, request: Request, body: BlockBody) -> BlockResult:
+        """Block or unblock networks, and answer when the nodes that are there have done so."""
+        if self._config.delivery is Delivery.EXTERNAL and not body.remove:
+            raise found.BLOCKS_NEED_FILTER.error()
+        if body.for_seconds is not None and not 0 < body.for_seconds <= MAX_S:
+            span = f"whole number from 1 to {MAX_S:.0f}"
+            raise OUT_OF_RANGE.error(name="for_seconds", text=body.for_seconds, span=span)
+        networks = await asyncio.to_thread(_packed, body.networks)
+        count = len(networks)
+        try:
+            if body.remove:
+                count = await asyncio.to_thread(self.replica.unblock, networks, request.state.caller.name)
+            else:
+                await asyncio.to_thread(self.replica.block, networks, request.state.caller.name, body.for_seconds)
+            self._untold |= (away := await self._away())
+            await asyncio.gather(self._try_save(), *map(self._tell, set(self._nodes.others) - away))
+        finally:
+            self.wake()
+        text = await asyncio.to_thread(self._outcome, body, networks, count)
+        if pending := sorted(self._untold):
+            text += f". Not reached yet: {listed(pending)}. farmd keeps trying"
+        return BlockResult(text=text, count=count, total=self.replica.count, pending_nodes=pending)
+
+    def _outcome(self, body: BlockBody, networks: set[PackedNetwork], count: int) -> str:
+        state = "unblocked" if body.remove else "blocked"
+        if body.for_seconds and not body.remove:
+            state += f" for {duration(body.for_seconds)}"
+        if len(networks) != 1:
+            return f"{counted(count, 'address or network is', 'addresses and networks are')} {state}"
+        (network,) = networks
+        block = self.replica.block_of(network)
+        if body.remove and block:
+            state = f"still blocked, as a part of {block['networks'][0]}"
+        elif not body.remove and not block:
+            state = "listed, but passes: it is a node's own address"
+        return f"{network_text(network)} is {state if count or block else 'not blocked'}"
+
+    async def _try_save(self) -> None:
+        with suppress(OSError):  # A full disk must not keep a block from acting. The next step reports it.
+            await asyncio.wait_for(asyncio.to_thread(self.replica.save), _DISK_S)
+
+    async def _page(self, request: Request) -> ChangesPage:
+        """For another node: the changes that this one has learned of since the serial `after`."""
+        return await asyncio.to_thread(self.replica.page_after, Query(request, {"after"}).number("after", int, 0))
+
+    async def _take_news(self, *, node: str) -> Operation:
+        """Fetch from the node that calls."""
+        await self._fetch(node)
+        self.wake()
+        return Operation(accepted=True, text=f"{self._config.me.name} has the blocks of {node}")
+
+
+def _packed(texts: Sequence[object]) -> set[PackedNetwork]:
+    if len(texts) > MAX_BLOCKED:
+        raise found.TOO_MANY_BLOCKS.error(count=f"{len(texts):,}", most=f"{MAX_BLOCKED:,}")
+    networks = set()
+    for text in map(str, texts):
+        try:
+            networks.add(pack_network(text.strip()))
+        except ValueError as error:
+            raise found.NOT_A_NETWORK.error(text=repr(text[:60]), cause=str(error)) from None
+    return networks

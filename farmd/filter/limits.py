@@ -1,0 +1,90 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes the filter's limits for each client, and reads what clients have used (`ebpf/client_limits.h`)."""
+
+from __future__ import annotations
+
+import struct
+import time
+import zlib
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from ipaddress import IPv6Address
+from typing import Any
+
+from farmd.filter._libbpf import ffi, lib
+from farmd.filter.kernel import Map
+from farmd.filter.lists import change_list, replace_list
+from farmd.model.networks import client_network, network_text, pack_network
+from farmd.model.refusals import LimitData, LimitedClientData, LimitedRules
+
+_SHOWN_CLIENTS = 10
+_EXCESS = struct.Struct(f"={ffi.offsetof('struct farm_client', 'limit')}xII")
+
+
+class KernelLimits:
+    """The limits of a loaded filter. Its methods raise KernelError."""
+
+    def __init__(self, limits: Map, exempt: Map) -> None:
+        self._limits = limits
+        self._exempt = exempt
+
+    def write(self, wanted: Sequence[LimitedRules], generations: Collection[int], active: int) -> None:
+        """Write the limits for these generations of the tables, of which packets go by `active`."""
+        by_rule = ffi.new("struct farm_client_limit[]", lib.FARM_RULE_ROOM)
+        for limited in wanted:
+            limits = limited.limits
+            interval_ns = limits.connections_per_second and 10**9 // limits.connections_per_second
+            for rule in limited.rules:
+                by_rule[rule] = (_id_of(limited), limits.connections, interval_ns, limits.dry_run)
+            write_list = replace_list if active in generations else change_list
+            write_list(self._exempt, _id_of(limited), set(map(pack_network, limits.exempt)))
+        with self._memory() as kernel:
+            if wanted and not set(map(_id_of, wanted)) <= {limit.id for limit in kernel.by_rule[active]}:
+                # While a limit was off, connections that it had counted have ended unseen.
+                for table in map(ffi.buffer, (kernel.tracked, kernel.clients)):
+                    table[:] = bytes(len(table))
+            for generation in generations:
+                ffi.memmove(kernel.by_rule[generation], by_rule, ffi.sizeof(by_rule))
+
+    def read(self, wanted: Sequence[LimitedRules]) -> list[LimitData]:
+        """Return how often each limit was hit, and by whom."""
+        found = []
+        with self._memory() as kernel:
+            greedy: dict[int, list[tuple[int, int]]] = {}
+            clients = ffi.buffer(kernel.clients)[:] if wanted else b""
+            for slot, (limit_id, attempts) in enumerate(_EXCESS.iter_unpack(clients)):
+                if attempts:
+                    greedy.setdefault(limit_id, []).append((attempts, slot))
+            for limited in wanted:
+                worst = sorted(greedy.get(_id_of(limited), ()), reverse=True)[:_SHOWN_CLIENTS]
+                found.append(
+                    LimitData(
+                        name=limited.name,
+                        dry_run=limited.limits.dry_run,
+                        over_connections=sum(kernel.excess[rule].connections for rule in limited.rules),
+                        over_connections_per_second=sum(kernel.excess[rule].rate for rule in limited.rules),
+                        clients=[_client_data(kernel.clients[slot]) for _, slot in worst],
+                    )
+                )
+        return found
+
+    @contextmanager
+    def _memory(self) -> Iterator[Any]:
+        with self._limits.memory() as memory, ffi.from_buffer("struct farm_limits *", memory) as kernel:
+            yield kernel
+
+
+def _id_of(limited: LimitedRules) -> int:
+    """By name, so that the counts outlast a change that gives the rules other indices."""
+    return zlib.crc32(limited.name.encode()) >> 2 | 1 << 30
+
+
+def _client_data(client: Any) -> LimitedClientData:
+    period = time.monotonic_ns() >> (lib.FARM_TICK_SHIFT + lib.FARM_PERIOD_SHIFT)
+    word = client.address.to_bytes(8, "little")
+    address = IPv6Address(bytes(8) + word if word.startswith(b"\0\0\xff\xff") else word + bytes(8))
+    return LimitedClientData(
+        client=network_text(client_network(str(address))),
+        connections=sum(counted & 0xFFFFFFFF for counted in client.open if period - (counted >> 32) <= 1),
+        attempts=client.excess,
+    )

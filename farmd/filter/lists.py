@@ -1,0 +1,80 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes the filter's lists of blocked and exempt networks (`ebpf/blocks.h`). All of it raises KernelError."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Set
+from pathlib import Path
+
+from farmd.filter._libbpf import ffi, lib
+from farmd.filter.kernel import Map, kernel_error, open_pin
+from farmd.filter.waiting import newest
+from farmd.model.networks import NETWORK_BYTES, PackedNetwork, split_networks
+
+
+def replace_list(table: Map, number: int, networks: Set[PackedNetwork]) -> None:
+    """Make a list have just these networks. Those that stay are never missing meanwhile."""
+    room = len(networks) + 1
+    while True:
+        buffer = ffi.new("char[]", room * NETWORK_BYTES)
+        if (count := lib.farm_list_read(table.fd, number, buffer, room)) <= room:
+            break
+        room = count
+    present = set(split_networks(ffi.buffer(buffer, count * NETWORK_BYTES)[:]))
+    change_list(table, number, networks - present, present - networks)
+
+
+def change_list(
+    table: Map, number: int, added: Collection[PackedNetwork], removed: Collection[PackedNetwork] = ()
+) -> None:
+    """Add networks to a list, and then remove others."""
+    for networks, adds in ((added, True), (removed, False)):
+        if (error := lib.farm_list_change(table.fd, number, b"".join(networks), len(networks), adds)) < 0:
+            raise kernel_error("BPF map", error, "a list of networks cannot be written")
+
+
+class KernelBlocks:
+    """Keeps the filter's blocked networks equal to a set."""
+
+    def __init__(self, pin_dir: Path) -> None:
+        self._pin_dir = pin_dir
+        self._is_equal = False
+        self._nodes: Set[PackedNetwork] = set()
+        self._stale_hints = 0
+
+    def follow(self, blocked: Set[PackedNetwork], changed: Set[PackedNetwork], nodes: Set[PackedNetwork]) -> None:
+        """Write `blocked`, in which only `changed` differs from the previous call. `nodes` are never refused."""
+        was_equal = self._is_equal
+        if was_equal and not changed and nodes == self._nodes:
+            return
+        self._is_equal = False
+        pins = newest(self._pin_dir)
+        with open_pin(Map, pins / "exempt") as table:
+            replace_list(table, lib.FARM_LIST_NODES, nodes)
+        self._nodes = nodes
+        added, removed = changed & blocked, changed - blocked
+        listed = added if was_equal else blocked
+        for name, part, gone in zip(("hosts", "blocked"), _by_kind(listed), _by_kind(removed), strict=True):
+            with open_pin(Map, pins / name) as table:
+                if was_equal:
+                    change_list(table, lib.FARM_LIST_BLOCKED, part, gone)
+                else:
+                    replace_list(table, lib.FARM_LIST_BLOCKED, part)
+        with open_pin(Map, pins / "hints") as hints, hints.memory() as memory:
+            # Networks share hints, so none can be cleared by itself. A stale one only costs time.
+            self._stale_hints += len(removed)
+            new = ffi.new("struct farm_hints *")
+            if was_equal and self._stale_hints < len(blocked) / 4:
+                ffi.memmove(new, memory, len(memory))
+            else:
+                added = blocked
+                self._stale_hints = 0
+            lib.farm_hints_add(new, b"".join(added), len(added))
+            memory[:] = ffi.buffer(new)
+        self._is_equal = True
+
+
+def _by_kind(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
+    """Return the single addresses, and the rest."""
+    wide = {network for network in networks if network[-1] < 128}
+    return networks - wide, wide

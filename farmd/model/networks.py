@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Networks of clients, packed: lists have 100,000 of them, for which `ipaddress` takes seconds."""
+
+from __future__ import annotations
+
+from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
+
+from farmd.model.rules import Address, mapped
+
+PackedNetwork = bytes
+"""The first address in 16 bytes, IPv4 as ::ffff:a.b.c.d, and the length of its prefix in that form."""
+
+NETWORK_BYTES = 17
+_MAPPED = bytes(10) + b"\xff\xff"
+_MAPPED_BITS = 96
+_ALL_BITS = 128
+_ONE_HOST = bytes([_ALL_BITS])
+
+
+def pack_network(text: str) -> PackedNetwork:
+    """Read an address, or a network such as `192.0.2.0/24`. Raises ValueError with the end of a sentence: "is ..."."""
+    host, slash, prefix = text.partition("/")
+    try:
+        address = inet_pton(AF_INET6, host) if ":" in host else _MAPPED + inet_pton(AF_INET, host)
+    except (OSError, ValueError):
+        raise ValueError("is no IP address or network") from None
+    if not slash:
+        return address + _ONE_HOST
+    longest = _ALL_BITS if ":" in host else _ALL_BITS - _MAPPED_BITS
+    if not (prefix.isascii() and prefix.isdecimal() and len(prefix) <= 3 and 0 < int(prefix) <= longest):
+        raise ValueError(f"has no prefix length from 1 to {longest}")
+    return _shortened(address, int(prefix) + _ALL_BITS - longest)
+
+
+def host_network(address: Address) -> PackedNetwork:
+    """Return the network that has only this address."""
+    return mapped(address) + _ONE_HOST
+
+
+def network_text(network: PackedNetwork) -> str:
+    """Return a network as people write it, a single address without a prefix."""
+    if network.startswith(_MAPPED):
+        host, prefix_bits = inet_ntop(AF_INET, network[12:16]), network[16] - _MAPPED_BITS
+    else:
+        host, prefix_bits = inet_ntop(AF_INET6, network[:16]), network[16]
+    return host if network[16] == _ALL_BITS else f"{host}/{prefix_bits}"
+
+
+def networks_around(network: PackedNetwork) -> list[PackedNetwork]:
+    """Return a network and all of its IP version that contain it, the narrowest first."""
+    shortest = _MAPPED_BITS if network.startswith(_MAPPED) else 1
+    return [_shortened(network[:16], prefix_bits) for prefix_bits in range(network[16], shortest - 1, -1)]
+
+
+def client_network(address: str) -> PackedNetwork:
+    """Return what counts as one client: an IPv4 address, or the /64 of an IPv6 address."""
+    host = pack_network(address)
+    return host if host.startswith(_MAPPED) else _shortened(host[:16], 64)
+
+
+def split_networks(joined: bytes) -> list[PackedNetwork]:
+    """Undo `b"".join(networks)`."""
+    return [joined[at : at + NETWORK_BYTES] for at in range(0, len(joined), NETWORK_BYTES)]
+
+
+def _shortened(address: bytes, prefix_bits: int) -> PackedNetwork:
+    host_bits = _ALL_BITS - prefix_bits
+    return (int.from_bytes(address) >> host_bits << host_bits).to_bytes(16) + bytes([prefix_bits])
