@@ -22,9 +22,9 @@ from farmd.lab import visits
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import VIP
 from farmd.lab.pool import PoolFault, new_certificate
-from farmd.lab.site import HTTPS_PORT, MODULE, SITE_CONFIG, ReferenceSite
+from farmd.lab.site import HTTPS_PORT, SITE_CONFIG, ReferenceSite
 from farmd.model.rules import Address, Affinity
-from tests.support.reference_site import site_servers
+from tests.support.reference_site import MODULE_FILE, edit_module, site_servers
 
 RATE = 150
 REQUESTS = 2400
@@ -70,7 +70,7 @@ def compare(cases: Sequence[str], columns: Sequence[str]) -> dict[str, Any]:
     found: dict[str, Any] = {case: {} for case in cases}
     with site_servers() as site:
         for case in cases if HAPROXY in columns else ():
-            with _retrying_haproxy(site) as address:
+            with retrying_haproxy(site) as address:
                 found[case][HAPROXY] = _measure(site, CASES[case], address)
             print(f"{case}, {HAPROXY}: {found[case][HAPROXY]}", flush=True)
         affinities = [column for column in (DEFAULT, BY_CONNECTION) if column in columns]
@@ -80,7 +80,7 @@ def compare(cases: Sequence[str], columns: Sequence[str]) -> dict[str, Any]:
             if number:
                 site.forget_faults()
             if affinity != DEFAULT and case == cases[0]:
-                _set_affinity(site, affinity)
+                set_affinity(site, affinity)
             found[case][affinity] = _measure(site, CASES[case], VIP)
             print(f"{case}, {affinity}: {found[case][affinity]}", flush=True)
     print(shown(found), flush=True)
@@ -137,7 +137,7 @@ def moved_after_s(views: Sequence[PageView], node: str, fault_s: float) -> float
     return None
 
 
-def haproxy_cfg(address: Address, nodes: Mapping[str, Address], certificate: Path) -> str:
+def haproxy_cfg(address: Address, nodes: Mapping[str, Address], certificate: Path, more: str = "") -> str:
     """Return the configuration of a HAProxy that ends TLS, and repeats a failed request on another node."""
     servers = "\n".join(f"    server {name} {node}:{_PLAIN_PORT}" for name, node in nodes.items())
     return f"""global
@@ -156,7 +156,7 @@ listen site
     timeout server 30s
     default-server check observe layer7 error-limit 10 on-error mark-down
 {servers}
-"""
+{more}"""
 
 
 def _has_p95_goal(case: str, affinity: str) -> bool:
@@ -208,22 +208,21 @@ def _is_ever_healthy(site: ReferenceSite, node: str, end_s: float) -> bool:
     return True
 
 
-def _set_affinity(site: ReferenceSite, affinity: str) -> None:
-    file = site.lab.server(site.nodes[0]).path(f"/etc/farmd/modules/{MODULE}/module.toml")
-    text = file.read_text()
-    rules = range(len(edit.values_of(text)["rule"]))
-    file.write_text(edit.edit(text, *(edit.Set(("rule", number, "affinity"), affinity) for number in rules)))
-    site.type_in(site.nodes[0], "farmctl apply")
-    site.wait_healthy()
+def set_affinity(site: ReferenceSite, affinity: str) -> None:
+    """Give all rules of the site's module this affinity."""
+    rules = range(len(edit.values_of(site.run(site.nodes[0], f"cat {MODULE_FILE}"))["rule"]))
+    edit_module(site, *(edit.Set(("rule", number, "affinity"), affinity) for number in rules))
 
 
 @contextmanager
-def _retrying_haproxy(site: ReferenceSite) -> Iterator[Address]:
+def retrying_haproxy(site: ReferenceSite, more: str = "") -> Iterator[Address]:
     """Meanwhile nginx also serves the site in plain HTTP, so that a request passes TLS once, as it does with farmd."""
     certificate = site.lab.plan.directory / "haproxy.pem"
     certificate.write_text(new_certificate(str(VIP)))
     listen = f"listen {_PLAIN_PORT};"
     site.run_on_all(f"sed -i '/listen {HTTPS_PORT} /a {listen}' {SITE_CONFIG}; systemctl reload nginx")
-    with haproxy.running(site.farm, partial(haproxy_cfg, certificate=certificate), "https", HTTPS_PORT) as address:
+    with haproxy.running(
+        site.farm, partial(haproxy_cfg, certificate=certificate, more=more), "https", HTTPS_PORT
+    ) as address:
         yield address
     site.run_on_all(f"sed -i '/{listen}/d' {SITE_CONFIG}; systemctl reload nginx")
