@@ -7,10 +7,13 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, field
+from statistics import median
 from typing import Any
 
 from farmd.base.errors import TimedOut
 from farmd.config.farm.values import TIMINGS
+from farmd.diagnosis import diagnose
+from farmd.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.lab import netns, probe
 from farmd.lab.connections import Connections, Tally
 from farmd.lab.farm import FULL_WEIGHT, Farm, event_ns
@@ -20,7 +23,7 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.observer import Observer
 from farmd.lab.packets import Flow
-from farmd.lab.plan import POOL_GROUP, POOL_PORT
+from farmd.lab.plan import CRAWLER_ADDRESS, POOL_GROUP, POOL_PORT
 from farmd.lab.pool import SLOWDOWN, PoolFault
 from farmd.lab.pool_site import PoolSite
 from farmd.lab.probe import Prober
@@ -34,6 +37,7 @@ TAKEOVER_BOUND_MS = 1000
 _FLOWS_PER_ADDRESS = 2
 _VISITORS_PER_SECOND = 150
 """A third of them is more than a slow node can answer, so it stands out also on a busy machine."""
+_BYSTANDERS_PER_SECOND = 60
 _POOL_CONNECTIONS = 24
 _SHARE_TIMEOUT_S = 120
 _WATCH_S = 1.5
@@ -313,6 +317,39 @@ def application(story: DemoRun, node: str) -> None:
     _promise_others(story, node, tally)
 
 
+def crawler(story: DemoRun) -> None:
+    """One client takes all workers. The status names it, and one command blocks it on all nodes."""
+    site = PoolSite(story.farm)
+    api = story.lab.api(story.nodes[0])
+
+    def is_named() -> bool:
+        status = api.status().data
+        for cause in diagnose(status, api.other_statuses(status)).causes:
+            if GREEDY_CLIENT.matches(cause.problem) and cause.problem["values"]["address"] == str(CRAWLER_ADDRESS):
+                story.say(f"farmctl status: {cause.problem['text']}")
+                return True
+        return False
+
+    def wait_ms() -> int:
+        return round(1000 * median(view.took_s for view in crowd.next_views(_BYSTANDERS_PER_SECOND // 2)))
+
+    with site.crowd(_BYSTANDERS_PER_SECOND) as crowd:
+        calm_ms = wait_ms()
+        with site.crawler() as greedy:
+            story.say(f"visitors wait {calm_ms} ms; then {CRAWLER_ADDRESS} opens {greedy.CONNECTIONS} connections")
+            story.promise_soon("crawler: the status names it", is_named)
+            crawled_ms = wait_ms()
+            story.say(f"visitors wait {crawled_ms} ms; farmctl block {CRAWLER_ADDRESS} --for 1h")
+            api.block([str(CRAWLER_ADDRESS)], 3600)
+            blocked_s = time.monotonic()
+            story.promise_soon("blocked crawler: visitors are fast again", lambda: wait_ms() < crawled_ms / 4)
+    served = sum(view.is_served for view in greedy.views(blocked_s))
+    story.figures["crawler"] = {"calm_ms": calm_ms, "crawled_ms": crawled_ms}
+    story.promise(
+        "blocked crawler: no node serves it", not served, f"{served} of {len(greedy.views(blocked_s))} requests"
+    )
+
+
 def verdict(story: DemoRun) -> None:
     """What the wire says about the whole demo."""
     seen = story.observer.observation()
@@ -369,5 +406,6 @@ CHAPTERS: tuple[tuple[str, Callable[[DemoRun], None]], ...] = (
     ("A node's link dies under load", lambda story: link_loss(story, "node3")),
     ("A node's farmd freezes", lambda story: freeze(story, "node1")),
     ("An application dies, its server does not", lambda story: application(story, "node2")),
+    ("A crawler overloads the site", crawler),
     ("The wire's own word", verdict),
 )

@@ -49,7 +49,7 @@ def run(json_output: bool = False) -> int:
         stream.write(f"{time.monotonic() - began:6.1f} s  {line}\n" if line else "\n")
         stream.flush()
 
-    lab = Lab(LabPlan(NAME, attach_mode=AttachMode.GENERIC, pool=True))
+    lab = Lab(LabPlan(NAME, attach_mode=AttachMode.GENERIC, pool=True, console=True))
     promises: list[DemoPromise] = []
     figures: dict[str, Any] = {}
     try:
