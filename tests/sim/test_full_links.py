@@ -60,3 +60,12 @@ def test_a_dead_peer_causes_no_extra_heartbeats() -> None:
     world.power_off(NodeId(2))
     wait(world, SECOND)
     assert sent_in_a_second(world) == pytest.approx(2 * 2 * 10, rel=0.1)
+
+
+def test_an_overloaded_engine_whose_lease_runs_low_gets_no_more_work() -> None:
+    world = formed(Farm(3))
+    usual = sent_in_a_second(world)
+    world.hosts[NodeId(2)].node.set_overloaded(True)
+    world.stall(NodeId(2), 240 * MS)
+    assert sent_in_a_second(world) < 1.5 * usual
+    assert world.whole()

@@ -234,6 +234,7 @@ class Engine:
     def _wake(self) -> None:
         now = self._catch_up()
         self._overload.poll(now)
+        self._node.set_overloaded(bool(self._overload.warnings(now)))
         reach = self._service.usable(now) and not self._unattended.is_unfit, self._service.deaf
         if reach != self._reach:
             self._reach = reach

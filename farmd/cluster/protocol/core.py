@@ -320,6 +320,10 @@ class Node:
         beat(self._state, now_ns)
         return self._tick(now_ns)
 
+    def set_overloaded(self, is_overloaded: bool) -> None:
+        """Whether this engine is short of processor time. It then sends no extra heartbeats, and asks for none."""
+        self._state.pace.is_overloaded = is_overloaded
+
     def set_last_resort(self, group: int, is_last_resort: bool) -> None:
         """See `Fitness.set_last_resort`. Call `mark_unavailable` next."""
         self._state.fitness.set_last_resort(group, is_last_resort)

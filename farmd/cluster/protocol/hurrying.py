@@ -5,7 +5,8 @@ A node is *starved* while its lease runs low, or it loses many heartbeats of a p
 says so in its heartbeats. Then it and its peers send extra ones between the regular ones. They are spread out, because
 a full queue drops a burst as a whole. They are heartbeats like any other, so none of this bears on safety.
 
-A peer that is silent starves nobody, as long as a quorum is left.
+A peer that is silent starves nobody, as long as a quorum is left. An engine that is short of processor time takes
+no part: more heartbeats would make it later still.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 from farmd.cluster.protocol.beating import overdue_ns
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.values.settings import FAR_NS
+from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
 
 _HEAVY_LOSS = 0.25
 _BEATS_PER_LEASE = 100
@@ -26,6 +27,8 @@ _PAUSE_PER_PEER_NS = 1_000_000
 def note_heartbeat(state: State, now_ns: int, peer: Peer) -> None:
     """A heartbeat of `peer` has come. Begin to hurry if that node is starved, or this one."""
     pace = state.pace
+    if pace.is_overloaded:
+        return
     if peer.loss >= _HEAVY_LOSS:
         pace.starved_until_ns = now_ns + state.view.lease_ns
     elif peer.last is None or not peer.last.starved:
@@ -38,6 +41,9 @@ def note_heartbeat(state: State, now_ns: int, peer: Peer) -> None:
 def plan_extra_beat(state: State, now_ns: int) -> None:
     """Call it before each regular or extra heartbeat."""
     pace, lease_ns = state.pace, state.view.lease_ns
+    if pace.is_overloaded:
+        pace.starved_until_ns, pace.extra_ns = NEVER_NS, FAR_NS
+        return
     renewed_ns = state.lease.deadline_ns - lease_ns
     if state.opened and not state.alone and now_ns - renewed_ns > overdue_ns(state):
         pace.starved_until_ns = now_ns + lease_ns

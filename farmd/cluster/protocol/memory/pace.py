@@ -37,4 +37,5 @@ class BeatPace:
     starved_until_ns: int = NEVER_NS
     extra_ns: int = FAR_NS
     """When the next extra heartbeat is due (`hurrying`)."""
+    is_overloaded: bool = False
     rest: NodeRest | None = None
