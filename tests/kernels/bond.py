@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from farmd.filter.control import Filter
 from farmd.filter.proof import Proofs
-from farmd.host.net import interfaces
+from farmd.host.net import ethtool, interfaces
 from tests.packet.rig import CLIENT4, KEY, NODE4, VIP4, Rig
 from tests.support.packet.guests import connection, is_served, talks
 
@@ -27,6 +27,7 @@ def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
         rig.run(Filter.attach, config, KEY, [bond]).close()
 
         assert (bond.name, rig.mode(), rig.mode(bond.ifindex)) == ("bond7", None, "tc")
+        assert rig.run(ethtool.has_lro, bond.name)
         assert not bond.has_lro, "its card has none"
         with connection(rig, rig.client, VIP4) as (server, client):
             assert talks(server, client)
