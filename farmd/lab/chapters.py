@@ -342,7 +342,7 @@ def crawler(story: DemoRun) -> None:
             story.say(f"visitors wait {crawled_ms} ms; farmctl block {CRAWLER_ADDRESS} --for 1h")
             api.block([str(CRAWLER_ADDRESS)], 3600)
             blocked_s = time.monotonic()
-            story.promise_soon("blocked crawler: visitors are fast again", lambda: wait_ms() < crawled_ms / 4)
+            story.promise_soon("blocked crawler: visitors are fast again", lambda: wait_ms() < 3 * calm_ms)
     served = sum(view.is_served for view in greedy.views(blocked_s))
     story.figures["crawler"] = {"calm_ms": calm_ms, "crawled_ms": crawled_ms}
     story.promise(
