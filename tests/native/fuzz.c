@@ -352,6 +352,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 		check_replay(farm, farm->nodes[k], data, farm->table->directed);
 	check_replay(farm, farm->closed, data, farm->table->directed);
 	node_converse(farm->closed, size << 16 | data[size / 2] << 8 | data[size - 1]);
+	node_limit(farm->closed, size << 16 | data[size / 2] << 8 | data[size - 1]);
+	node_block(farm->closed, size << 8 | data[size - 1]);
 	check_lease(farm->closed, data);
 	*farm->closed->lease = farm->closed->jiffies;
 	farm->closed->lease_ns = farm->closed->boot_ns; // both clocks have just reached the end

@@ -21,6 +21,7 @@ static struct {
 	int explaining;		 // the twin runs (farm_explain), which must change nothing that lasts
 	__u32 alarms;		 // how often it told the engine that nobody listens
 	struct replay *replay;
+	void *listed;	    // the one list that has every client
 	const __u8 *hidden; // the whole frame, if the first buffer is empty
 } running;
 
@@ -137,6 +138,8 @@ void *bpf_map_lookup_elem(const void *map, const void *key)
 			   ? slot->value
 			   : NULL;
 	}
+	if (map == &farm_hosts || map == &farm_blocked || map == &farm_exempt)
+		return map == running.listed ? running.listed : NULL;
 	if (map == &farm_traffic) {
 		static struct farm_traffic traffic;
 
@@ -472,12 +475,12 @@ static const struct payload spoken[] = {
     {0, .head = ""},
     {80, .head = "GET /"},
     {200, .head = "HTTP/1.1 503"},
-    {9, .head = {0, .head = 0, 0, 4, 1}},	// HTTP/2's SETTINGS ACK
-    {517, .head = {22, .head = 3, 1, 2, 0, 1}}, // ClientHello
-    {80, .head = {20, .head = 3, 3, 0, 1}},	// ChangeCipherSpec and Finished
-    {271, .head = {23, .head = 3, 3, 1, 10}},	// a ticket
-    {35, .head = {23, .head = 3, 3, 0, 30}},	// a control frame
-    {281, .head = {23, .head = 3, 3, 1, 20}},
+    {9, .head = {0, 0, 0, 4, 1}},	// HTTP/2's SETTINGS ACK
+    {517, .head = {22, 3, 1, 2, 0, 1}}, // ClientHello
+    {80, .head = {20, 3, 3, 0, 1}},	// ChangeCipherSpec and Finished
+    {271, .head = {23, 3, 3, 1, 10}},	// a ticket
+    {35, .head = {23, 3, 3, 0, 30}},	// a control frame
+    {281, .head = {23, 3, 3, 1, 20}},
 };
 
 void node_converse(struct node *node, __u64 seed)
@@ -513,6 +516,66 @@ void node_converse(struct node *node, __u64 seed)
 		require(answers <= (has_asked && m.data.bytes), "a request has one answer, which is data");
 		has_asked -= answers;
 	}
+}
+
+void node_limit(struct node *node, __u64 seed)
+{
+	static const __u8 flags[8] = {TCP_SYN, TCP_SYN, TCP_FIN | TCP_ACK, TCP_RST, TCP_ACK, TCP_ACK, TCP_ACK, TCP_ACK};
+	struct farm_client_limit *limit = &farm_limits.by_rule[node->active->generation][1];
+	struct metered m = {.whose = whose_of(1, 0, 0), .client = address_of_ipv4(1)};
+	struct farm_client *client = NULL;
+
+	memset(&running, 0, sizeof(running));
+	running.node = node;
+	*limit = (struct farm_client_limit){2, seed % 3, seed & 4 ? BURST_NS : 0, seed % 7 == 0};
+	for (int i = 0; i < 128; i++) {
+		__u32 before, counted = 0;
+
+		seed = stir(seed, i);
+		node->boot_ns += 1ULL << (seed >> 32) % 38;
+		before = client ? open_connections(client, tick_now()) : 0;
+		m.hash = (seed >> 8) % (WAYS + 1) << 48; // one connection more than their slots
+		m.flags = flags[seed >> 1 & 7];
+		m.data.bytes = seed >> 4 & 1;
+		m.server_sequence = seed & 1 ? seed >> 5 & 1 : 0;
+		running.listed = seed >> 20 & 15 ? NULL : &farm_exempt;
+		if (!(seed & 1))
+			farm_limit_server(&m);
+		else if (is_refused_by_limit(&m, 1, 1))
+			require(!limit->is_dry_run && !running.listed, "a dry run and an exemption refuse nobody");
+		for (int way = 0; way < WAYS; way++) {
+			union tracked known = tracked_at(&farm_limits.tracked[way]);
+
+			counted += known.state == COUNTED && period_of(tick_now()) - period_of(known.tick) <= 1;
+		}
+		client = find_client(&m, 0);
+		require(counted == (client ? open_connections(client, tick_now()) : 0),
+			"a client's count does not drift");
+		if (seed & 1 && counted > before)
+			require(m.server_sequence == 1 &&
+				    (limit->is_dry_run || !limit->connections || counted <= limit->connections),
+				"only the right ACK opens a connection, and none beyond the limit");
+	}
+	memset(limit, 0, sizeof(*limit));
+	memset(farm_limits.tracked, 0, WAYS * sizeof(*farm_limits.tracked));
+	if (client)
+		memset(client, 0, sizeof(*client));
+}
+
+void node_block(struct node *node, __u64 seed)
+{
+	struct farm_address client = seed & 1 ? address_of_ipv4(seed) : (struct farm_address){{stir(seed, 1), seed}};
+	__u32 hint = is_ipv4(client) ? prefix_hint(client) : site_hint(client);
+	__u64 *bits = seed & 2 ? &farm_hints.hosts[host_hint(client).word] : &farm_hints.networks[hint / 64];
+
+	memset(&running, 0, sizeof(running));
+	running.node = node;
+	farm_hints.has_hosts = farm_hints.has_networks = 1;
+	*bits = ~0ULL;
+	require(!is_blocked(client), "a hint alone blocks nobody");
+	running.listed = seed & 2 ? (void *)&farm_hosts : &farm_blocked;
+	require(is_blocked(client), "a listed client is blocked");
+	*bits = farm_hints.has_hosts = farm_hints.has_networks = 0;
 }
 
 int node_renew(struct node *node, struct farm_lease_call *call)

@@ -99,6 +99,9 @@ struct reply node_classify(struct node *node, const struct request *request, __u
 
 // Shows the meter a connection with made-up segments of both sides.
 void node_converse(struct node *node, __u64 seed);
+// The same for the connections of one client under a limit, and for a block.
+void node_limit(struct node *node, __u64 seed);
+void node_block(struct node *node, __u64 seed);
 
 // Runs the lease program; its return value.
 int node_renew(struct node *node, struct farm_lease_call *call);

@@ -83,7 +83,7 @@ def test_pins_are_for_root_only(rig: Rig) -> None:
     assert {path.name for path in rig.pin_dir.iterdir()} == {
         *("active", "tables", "planes", "routes", "macs", "lease", "counters", "fragments"),
         *("syns", "notes", "connections", "fenced", "guard", "alarms", "watch", "samples", "sessions"),
-        *("meter", "traffic"),
+        *("meter", "traffic", "hosts", "blocked", "exempt", "hints", "limits"),
         *("filter", "filter_tc", "explain", "renew", "replay", "fence"),
         *("image", "fenced-0"),
         f"ingress-{rig.facts.ifindex}",
