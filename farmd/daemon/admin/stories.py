@@ -26,7 +26,7 @@ from farmd.daemon.runtime.context import DaemonContext
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
+from farmd.diagnosis import ClusterDiagnosis, Impact, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.admin import (
     NO_SUCH_STORY,
     NOTIFICATION_FAILED,
@@ -433,7 +433,10 @@ async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
 
 
 def _in_words(health: ClusterDiagnosis) -> str:
-    return "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+    """Warnings send no message of their own, so every message has them."""
+    state = "healthy" if health.is_healthy else f"not healthy: {health.summary}"
+    warnings = [f"Warning: {cause.text}" for cause in health.causes if cause.impact is Impact.WARNING]
+    return ". ".join([state, *warnings])
 
 
 def _now_ms() -> int:

@@ -135,6 +135,8 @@ class VerdictKeeper(Controller):
         running = nodes_to_ask(status)
         for node in self._before_me:
             if node in running:
+                if self._verdict is not None and self._verdict["reporter"] == self._me:
+                    self._valid_until_s = -inf  # This node has stood in, and nobody would correct that verdict.
                 with suppress(NotFound):  # An older release.
                     await self._nodes.call(node, "POST", "/v1/verdict/wake", {}, within_s=_ANSWER_S)
                     return True

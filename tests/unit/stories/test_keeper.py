@@ -13,6 +13,7 @@ from farmd.config.farm.values import Notify
 from farmd.daemon.admin import stories, verdict
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.api import NO_SUCH_PATH
+from farmd.findings.catalogue.network import STATE_DISK_FULL
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT
 from farmd.model.nodes import Role
 from tests.unit.console.stage import NODES, Cluster, visit_website
@@ -49,6 +50,7 @@ class Keepers:
     def send(self, notify, farm, story):
         if self.is_mail_down:
             return [MAIL_NOT_SENT.error(server="mail", cause="it is down")]
+        self.last_story = story
         self.sent.append((story["nodes"][0], story["sentences"][0]))
         return []
 
@@ -158,5 +160,26 @@ async def test_a_malformed_report_is_refused(tmp_path, monkeypatch):
     nodes = Keepers(tmp_path, monkeypatch)
     with pytest.raises(BadRequest):
         await nodes.call("node2", "POST", "/v1/verdict/report", {"verdict": {"verdicts": [7]}, "told": {}})
+
+    assert await nodes.state_at("node2") == ("served", True)
+
+
+async def test_a_message_also_names_the_warning_of_another_node(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch)
+    full = STATE_DISK_FULL(folder="/var/lib/farmd", left_mb=3)
+    nodes.cluster.said["node3"]["problems"].append(full.as_problem())
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(60)
+
+    assert f"node3 says: {full.text}" in nodes.last_story["verdict"]
+
+
+async def test_a_node_that_has_stood_in_drops_its_verdict_when_the_reporter_is_back(tmp_path, monkeypatch):
+    nodes = Keepers(tmp_path, monkeypatch, old=["node1"])
+    visit_website(nodes.cluster, failing=NODES)
+    await nodes.run(20)
+    nodes.unreachable = set(NODES)
+    visit_website(nodes.cluster)
+    await nodes.run(5)
 
     assert await nodes.state_at("node2") == ("served", True)
