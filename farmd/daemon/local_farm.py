@@ -125,7 +125,7 @@ class LocalFarm:
             daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
             daemon.add(kept := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))
             self._census.count_streams = kept.count_streams
-            daemon.add(traffic := TrafficMonitor(config, balancing))
+            daemon.add(traffic := TrafficMonitor(config, balancing, clients))
             ledger = traffic.ledger
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
         daemon.add(CloneMonitor(configs, emit))

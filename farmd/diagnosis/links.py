@@ -181,6 +181,7 @@ LINKS = (
     CausalLink(codes(balancing.CLIENTS_GET_ERRORS), NOT_ANSWERING),
     CausalLink(_FAILS_CLIENTS, NOT_ANSWERING | codes(balancing.CLIENTS_GET_ERRORS)),
     CausalLink(_FAILS_CLIENTS, codes(balancing.GREEDY_CLIENT, balancing.OVERLOADED)),
+    CausalLink(codes(balancing.CLIENTS_GET_ERRORS, balancing.FEW_ADDRESSES), codes(balancing.GREEDY_CLIENT)),
     CausalLink(codes(traffic.PEER_CANNOT_SERVE), WITHOUT_CLIENTS, is_repetition=True),
     CausalLink(codes(traffic.NODE_RECOVERING), WITHOUT_CLIENTS),
     CausalLink(codes(traffic.MODULE_UNSERVED), WITHOUT_CLIENTS | WITHOUT_REPLICA | _UNREPLICATED, LinkScope.PAIR),

@@ -516,10 +516,12 @@ class BusyClientData(TypedDict):
     packets_per_second: float
     bytes_per_second: float
     connections_per_second: float
+    waiting: NotRequired[int]
+    """Its connections with a request that has no answer yet. Whoever waits for slow pages sends few packets."""
 
 
 class BusiestClients(TypedDict):
-    """kind BusiestClients, the one with the most packets first."""
+    """kind BusiestClients, the one with the most waiting requests first, then by packets."""
 
     clients: list[BusyClientData]
 

@@ -77,6 +77,19 @@ def test_status_and_top_name_a_crawler_and_their_command_ends_the_overload(site)
     site.forget_faults()
 
 
+def test_a_patient_crawler_of_slow_pages_is_named_though_it_sends_few_packets(site):
+    patient = [visits.PlannedVisit(0, f"crawler {n}", CRAWLER_ADDRESS, (visits.page(2),) * 99) for n in range(16)]
+    with site.crowd(visits.browsers(4, [visits.page()], present=30, stay_s=60), timeout_s=20) as crowd:
+        crowd.next_views(50)
+        with site.crowd(patient, timeout_s=20):
+            site.farm.wait(
+                "status names it", lambda: str(CRAWLER_ADDRESS) in site.run("node2", "farmctl status || :"), seconds=60
+            )
+            listed = site.run("node2", "farmctl top --once --clients || :").partition("BUSIEST CLIENTS")[2]
+    assert listed.splitlines()[1].split()[0] == str(CRAWLER_ADDRESS)
+    site.forget_faults()
+
+
 @pytest.fixture(scope="module")
 def limited(site):
     (limits, *_) = blocks(ROOT / "docs" / GUIDE, "toml")

@@ -36,6 +36,7 @@ class BusyClient:
     packets_per_second: float
     bytes_per_second: float
     connections_per_second: float
+    waiting: int = 0
 
 
 @dataclass(frozen=True)
@@ -128,7 +129,8 @@ def _busiest(samples: Mapping[str, Iterable[BusyClientData]]) -> list[BusyClient
             sum(one["packets_per_second"] for one in parts.values()),
             sum(one["bytes_per_second"] for one in parts.values()),
             sum(one["connections_per_second"] for one in parts.values()),
+            sum(part.get("waiting", 0) for part in parts.values()),
         )
         for (address, service), parts in by_client.items()
     )
-    return sorted(found, key=lambda one: (-one.packets_per_second, one.address))
+    return sorted(found, key=lambda client: (-client.waiting, -client.packets_per_second, client.address))

@@ -188,10 +188,12 @@ def _clients(reading: TopReading, width: int) -> list[Text]:
         numbers = "".join(f"{one:>7}" for one in figures)
         return Text(f"{address:<{address_width}}  {service:<{service_width}}{numbers}  {nodes}")
 
-    lines = [_bar(line("BUSIEST CLIENTS", "SERVICE", ("PKT/s", "BYTE/s", "CONN/s"), "NODES"), width)]
+    lines = [_bar(line("BUSIEST CLIENTS", "SERVICE", ("PKT/s", "BYTE/s", "CONN/s", "WAIT"), "NODES"), width)]
     for one in clients:
         figures = (one.packets_per_second, one.bytes_per_second, one.connections_per_second)
-        lines.append(line(one.address, one.service, list(map(count_text, figures)), ", ".join(one.nodes)))
+        lines.append(
+            line(one.address, one.service, [*map(count_text, figures), str(one.waiting)], ", ".join(one.nodes))
+        )
     if not clients:
         lines.append(Text("Sampling…" if reading.clients is None else "No packet came in the sampled second.", "dim"))
     return lines

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the busiest clients in a sample of the accepted packets, so that the filter keeps no table of clients."""
+"""Finds the busiest clients by their waiting requests, and in a sample of the accepted packets."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import time
 from collections import Counter
 
 from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.filter.reasons import Verdict
 from farmd.filter.sessions import PROBE_PORTS
 from farmd.filter.tap import Sample, Tap, WantedPackets
@@ -18,7 +19,7 @@ SAMPLE_S = 1.0
 _WANTED = WantedPackets(frozenset({Verdict.PASS}), rate=2000)
 
 
-def busiest_clients(config: FarmConfig) -> list[BusyClientData]:
+def busiest_clients(config: FarmConfig, sockets: ClientSockets) -> list[BusyClientData]:
     """Sample for `SAMPLE_S`, and return the clients, the busiest first. Raises FarmError while a trace runs."""
     samples: list[Sample] = []
     with Tap(config.pin_dir, _WANTED) as tap:
@@ -39,13 +40,18 @@ def busiest_clients(config: FarmConfig) -> list[BusyClientData]:
             packets[client] += 1
             sizes[client] += sample.length
             openings[client] += "SYN" in packet.flags
+    waiting = Counter(
+        {(address, config.groups[group].name): count for (address, group), count in sockets.waiting().items()}
+    )
+    clients = sorted(packets | waiting, key=lambda client: (-waiting[client], -packets[client]))
     return [
         BusyClientData(
             address=str(address),
             service=service,
-            packets_per_second=round(weight * count, 1),
+            packets_per_second=round(weight * packets[address, service], 1),
             bytes_per_second=round(weight * sizes[address, service], 1),
             connections_per_second=round(weight * openings[address, service], 1),
+            waiting=waiting[address, service],
         )
-        for (address, service), count in packets.most_common()
+        for address, service in clients
     ]

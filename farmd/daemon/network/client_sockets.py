@@ -3,17 +3,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection
+from contextlib import closing
 from dataclasses import dataclass, replace
 from time import monotonic
 
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.hash import bucket_of
+from farmd.filter.meter import TrafficMeter
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.socket_activity import activities
 from farmd.host.net.sockets import Connection
 from farmd.model.rules import ALL_PORTS, Address, ClientConnection, Protocol, Rule, RuleBook
-from farmd.model.traffic import SocketActivity
+from farmd.model.traffic import ClientWait, SocketActivity
 
 _ROUTES_S = 60.0
 """The routes are read this seldom, because that takes longer than a listing."""
@@ -60,6 +63,19 @@ class ClientSockets:
     def count(self, groups: Collection[int]) -> int:
         """Return how many connections of these groups there are, with those that NAT passes on."""
         return len(self.sockets(groups)) + len(self._passed_on(groups))
+
+    def waiting(self) -> Counter[tuple[Address, int]]:
+        """Return how many connections have a request without an answer, by client and group."""
+        groups = range(len(self._config.groups))
+        book = self._book(groups)
+        found = Counter[tuple[Address, int]]()
+        with closing(TrafficMeter(self._config.pin_dir)) as meter:
+            for ends in (*(socket.ends for socket in self.sockets(groups)), *self._passed_on(groups)):
+                # After a very late answer, the meter is not sure of a connection's requests any more.
+                is_waiting = meter.wait_of(self._hash_key, ends) in (ClientWait.SURE, ClientWait.MAYBE)
+                if is_waiting and (rule := book.find(ends.vip, Protocol.TCP, ends.vip_port)):
+                    found[ends.client, rule.group] += 1
+        return found
 
     def end_all(self, groups: Collection[int]) -> None:
         """Reset all that `count` counts."""

@@ -20,21 +20,21 @@ from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.busiest import SAMPLE_S, busiest_clients
+from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
-from farmd.model.answers import BusiestClients, SlowdownData, TrafficHistoryData
-from farmd.model.networks import PackedNetwork, host_network, pack_network
+from farmd.model.answers import BusiestClients, TrafficHistoryData
+from farmd.model.networks import host_network, pack_network
 from farmd.model.statuses import StatusCounts
+from farmd.model.traffic import WITH_SESSIONS
 from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
 from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
-from farmd.traffic.overload import greedy_client, slowdown
+from farmd.traffic.overload import OverloadWatch
 
 _SHOWN_CLIENTS = 50
-_SEARCH_S = 5.0
-"""How often the packets of a slow service are sampled."""
 
 
 class TrafficMonitor(Controller):
@@ -43,7 +43,7 @@ class TrafficMonitor(Controller):
     name = "traffic"
     every_s = 1.0
 
-    def __init__(self, config: FarmConfig, balancing: LoadBalancing) -> None:
+    def __init__(self, config: FarmConfig, balancing: LoadBalancing, sockets: ClientSockets) -> None:
         super().__init__()
         self.routes = (
             ApiRoute("/v1/traffic/history", "TrafficHistory", self._history),
@@ -57,10 +57,8 @@ class TrafficMonitor(Controller):
         self._recorders = self._file.read()
         self._logged_errors = Counter[str]()
         self._logged_requests = Counter[str]()
-        self._sample = SharedAnswer(lambda: asyncio.to_thread(busiest_clients, config), SAMPLE_S / 2)
-        self._slowdowns: dict[str, SlowdownData] = {}
-        self._greedy: dict[str, tuple[str, int]] = {}
-        self._search_s = 0.0
+        self._sample = SharedAnswer(lambda: asyncio.to_thread(busiest_clients, config, sockets), SAMPLE_S / 2)
+        self._overloads: dict[str, OverloadWatch] = {}
         self.ledger = TrafficLedger(self._services, self._recorders, logged_https_rules(config))
 
     async def run(self) -> None:
@@ -92,39 +90,32 @@ class TrafficMonitor(Controller):
         """The last seconds of each service that has clients."""
         recent = [traffic | {"clients": self._clients(traffic["service"])} for traffic in self.ledger.recent()]
         for traffic in recent:
-            if found := self._slowdowns.get(traffic["service"]):
+            if (watch := self._overloads.get(traffic["service"])) and (found := watch.slowdown):
                 traffic["slowdown"] = found
         return replace(await super().show(), data=recent)
 
     async def _find_slowdowns(self) -> None:
         """Not of a database: one busy client and a batch of slow queries are its daily life."""
-        slow = {}
-        for recent in self.ledger.recent():
-            service = recent["service"]
+        now_s = boot_ns() / 1e9
+        shared = {
+            recent["service"]: recent for recent in self.ledger.recent() if recent["service"] not in self._config.single
+        }
+        self._overloads = {service: self._overloads.get(service) or self._new_watch(service) for service in shared}
+        for service, watch in self._overloads.items():
             history = (point for recorder in self._recorders for point in recorder.rates(service))
-            if (found := slowdown(recent, history)) and service not in self._config.single:
-                slow[service] = found
-        if slow and (now_s := boot_ns() / 1e9) >= self._search_s:
-            self._search_s = now_s + _SEARCH_S
-            with suppress(FarmError):  # A trace has the tap.
-                sample = await self._sample.get()
-                for service in slow:
-                    clients = (client for client in sample if client["service"] == service)
-                    if greedy := greedy_client(clients, self._exempt(service)):
-                        self._greedy[service] = greedy
-        # A client stays named until the queue is gone, so one thin sample does not change the verdict.
-        self._greedy = {service: greedy for service, greedy in self._greedy.items() if service in slow}
-        for service, (client, percent) in self._greedy.items():
-            slow[service].update({"client": client, "client_percent": percent})
-        self._slowdowns = slow
+            if watch.observe(shared[service], history, now_s):
+                with suppress(FarmError):  # A trace has the tap.
+                    clients = [client for client in await self._sample.get() if client["service"] == service]
+                    tallies = self._balancing.tallies(self._groups[service])
+                    watch.search(clients, max(tally[Window.MINUTE].total for tally in tallies), now_s)
 
-    def _exempt(self, service: str) -> set[PackedNetwork]:
+    def _new_watch(self, service: str) -> OverloadWatch:
         exempt = {host_network(address) for member in self._config.members for address in member.addresses}
-        rules = {rule.name for rule in self._config.rules if self._services[rule.index] == service}
+        rules = {rule.name: rule.affinity for rule in self._config.rules if self._services[rule.index] == service}
         for rule, limits in self._config.client_limits:
             if rule in rules:
                 exempt.update(map(pack_network, limits.exempt))
-        return exempt
+        return OverloadWatch(exempt, all(affinity in WITH_SESSIONS for affinity in rules.values()))
 
     def _clients(self, service: str) -> dict[str, list[int]]:
         """Return how the clients of the last seconds have fared; on a quiet site, those of the last minute."""

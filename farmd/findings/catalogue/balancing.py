@@ -80,7 +80,7 @@ OVERLOADED = error(
 )
 GREEDY_CLIENT = error(
     "greedy-client",
-    "the client {address} overloads {group} with {percent} % of the packets on {serving}: answers take {now}, and "
+    "the client {address} overloads {group} with {percent} % of the load on {serving}: answers take {now}, and "
     "usually {usual}",
     "Unless it is a proxy of yours, run `farmctl block {address} --for 1h`. `client_limits` stop the next such client",
     runbook="block-clients",
