@@ -77,7 +77,7 @@ class BlockLedger:
         if change.until_ns <= now_ns:
             self._end(change)
             return
-        self.changed |= change.networks - self.blocked
+        self.changed |= change.networks
         self.blocked |= change.networks
         if change.until_ns != FOR_GOOD:
             heapq.heappush(self._running, (change.until_ns, change.serial))

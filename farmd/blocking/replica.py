@@ -65,7 +65,7 @@ class BlockReplica:
     def block(self, networks: Set[PackedNetwork], by: str, for_s: int | None) -> None:
         """Block networks, in place of what was said of them before. Raises Refused if there would be too many."""
         with self._current() as ledger:
-            total = len(ledger.blocked) + len(networks - ledger.blocked)
+            total = len(ledger.blocked) + len(networks) - len(networks & ledger.blocked)
             if total > MAX_BLOCKED:
                 raise TOO_MANY_BLOCKS.error(count=f"{total:,}", most=f"{MAX_BLOCKED:,}")
             now_ns = time.time_ns()

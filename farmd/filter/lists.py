@@ -52,7 +52,8 @@ class KernelBlocks:
         with open_pin(Map, pins / "exempt") as table:
             replace_list(table, lib.FARM_LIST_NODES, nodes)
         self._nodes = nodes
-        added, removed = changed & blocked, changed - blocked
+        removed = changed - blocked
+        added = changed - removed if removed else changed
         listed = added if was_equal else blocked
         for name, part, gone in zip(("hosts", "blocked"), _by_kind(listed), _by_kind(removed), strict=True):
             with open_pin(Map, pins / name) as table:
@@ -77,4 +78,4 @@ class KernelBlocks:
 def _by_kind(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
     """Return the single addresses, and the rest."""
     wide = {network for network in networks if network[-1] < 128}
-    return networks - wide, wide
+    return networks - wide if wide else networks, wide
