@@ -75,7 +75,7 @@ class StoryData(TypedDict):
     verdict: NotRequired[str]
     """The cluster's verdict at that time, in words; "" if it is not known."""
     faults: NotRequired[list[str]]
-    """All that was wrong at that time, if that is more than one thing and `text` does not say it."""
+    """All that was wrong at that time, each with its remedy. The story itself may be about one of them, or none."""
 
 
 class StoryList(TypedDict):

@@ -263,7 +263,7 @@ class Stories(Controller):
         if health := None if earlier else await self._verdict(ask=ask):
             down = health.named(ServiceState.DOWN)
             words = _in_words(health)
-            faults = [cause.text for cause in open_faults(health)]
+            faults = [f"{cause.text}. {cause.remedy}" for cause in open_faults(health)]
         moments, heard = await self._gather(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
@@ -290,7 +290,7 @@ class Stories(Controller):
             silent=[name for name in columns if name not in heard],
             down=down,
             verdict=words,
-            faults=faults if len(faults) > 1 else [],
+            faults=faults,
             codes=codes_of(draft, moments),
             departed="" if said.departure is None else said.departure.node,
             was_rebooted=said.departure is not None and said.departure.was_rebooted,

@@ -82,7 +82,8 @@ GREEDY_CLIENT = error(
     "greedy-client",
     "the client {address} overloads {group} with {percent} % of the load on {serving}: answers take {now}, and "
     "usually {usual}",
-    "Unless it is a proxy of yours, run `farmctl block {address} --for 1h`. `client_limits` stop the next such client",
+    "Unless it is a proxy of yours, run `farmctl block {address} --for 1h`. To stop the next such client, set "
+    "`client_limits` to fewer connections than a node has workers",
     runbook="block-clients",
     varying=("now", "usual", "percent", "serving"),
     nodes_in="serving",

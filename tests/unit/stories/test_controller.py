@@ -268,3 +268,13 @@ def test_no_takeover_is_reported_while_the_database_runs_nowhere(node):
     story = node.story("node1-7")
     assert (story["text"], story["needs_help"]) == (node.sent[0], True), "the node's return does not change the past"
     assert story["verdict"].startswith("not healthy: service shopdb is down")
+
+
+def test_a_story_names_the_only_open_fault_though_it_is_about_something_else(node):
+    close_website(cluster := Cluster(), "node2")
+    node.statuses = cluster.said
+
+    node.step(9000, *KILLED)
+
+    (fault,) = node.story("node1-7")["faults"]
+    assert ("node2" in fault, "farmctl" in fault) == (True, True), fault
