@@ -32,12 +32,15 @@ _TUN_WITHOUT_HEADER = 0x1001
 _LINE_BYTES = {4: (14, 18), 6: (22, 38)}
 """By IP version, where a packet has the last but one byte of its source, and of its destination."""
 _MOST_WAITING = 10_000
-_NEIGHBOUR_MS = str(4 * 3600 * 1000)
+_NEIGHBOUR_S = 4 * 3600
 _ROUTER_SYSCTLS = {
     "net/ipv4/ip_forward": "1",
     "net/ipv6/conf/all/forwarding": "1",
-    "net/ipv4/neigh/eth0/base_reachable_time_ms": _NEIGHBOUR_MS,
-    "net/ipv6/neigh/eth0/base_reachable_time_ms": _NEIGHBOUR_MS,
+    "net/ipv4/neigh/eth0/base_reachable_time_ms": str(1000 * _NEIGHBOUR_S),
+    "net/ipv6/neigh/eth0/base_reachable_time_ms": str(1000 * _NEIGHBOUR_S),
+    # Linux would probe an entry that it has from an announcement, five seconds after its first use.
+    "net/ipv4/neigh/eth0/delay_first_probe_time": str(_NEIGHBOUR_S),
+    "net/ipv6/neigh/eth0/delay_first_probe_time": str(_NEIGHBOUR_S),
 }
 _FIREWALL = """table inet edge {
     chain forward { type filter hook forward priority 0; ct state invalid counter drop; }
